@@ -25,6 +25,25 @@ class Word(NamedTuple):
 type Words = Sequence[Word]
 
 
+class Clause(NamedTuple):
+    """A condition, or its negation. It holds if all of its `parts` do or, if it `is_or`, one. A *test* has no parts."""
+
+    words: Words
+    is_negated: bool
+    parts: tuple[Clause, ...] = ()
+    is_or: bool = False
+
+    def text(self, numeric: Collection[str]) -> str:
+        return f"(NOT {text_of(self.words, numeric)})" if self.is_negated else text_of(self.words, numeric)
+
+    def text_without(self, names: Collection[str], numeric: Collection[str]) -> str:
+        """Return the text in which each test of one of these columns is unknown."""
+        if self.parts:
+            texts = (part.text_without(names, numeric) for part in self.parts)
+            return f"({(' OR ' if self.is_or else ' AND ').join(texts)})"
+        return "CAST(NULL AS BOOLEAN)" if any(word.name in names for word in self.words) else self.text(numeric)
+
+
 class Comparison(NamedTuple):
     """A test that holds if `greater` is the greater side."""
 
@@ -79,16 +98,24 @@ def conjunction(parts: Sequence[Words]) -> list[Word]:
     return [word for part in parts for word in (Word(" AND ", "AND"), *part)][1:]
 
 
-def comparisons(words: Words, *, is_negated: bool = False) -> Iterator[Comparison]:
-    """Yield the comparisons by size that AND, OR and NOT combine in a condition, in their order."""
-    if cuts := _outermost(words, ("AND", "OR")):
-        for first, stop in zip([-1, *cuts], [*cuts, len(words)], strict=True):
-            yield from comparisons(words[first + 1 : stop], is_negated=is_negated)
-    elif words and words[0].keyword == "NOT":
-        yield from comparisons(words[1:], is_negated=not is_negated)
-    elif words and words[0].keyword == "(" and _outermost(words, (")",))[:1] == [len(words) - 1]:
-        yield from comparisons(words[1:-1], is_negated=is_negated)
-    elif operators := _outermost(words, ("<", "<=", ">", ">=")):
+def parsed(words: Words, *, is_negated: bool = False) -> Clause:
+    """Return the structure of a condition, with each NOT moved down to the tests."""
+    for keyword in ("OR", "AND"):
+        if cuts := _outermost(words, (keyword,)):
+            bounds = zip([-1, *cuts], [*cuts, len(words)], strict=True)
+            parts = tuple(parsed(words[first + 1 : stop], is_negated=is_negated) for first, stop in bounds)
+            return Clause(words, is_negated, parts, is_or=(keyword == "OR") != is_negated)
+    if words and words[0].keyword == "NOT":
+        return parsed(words[1:], is_negated=not is_negated)
+    if words and words[0].keyword == "(" and _outermost(words, (")",))[:1] == [len(words) - 1]:
+        return parsed(words[1:-1], is_negated=is_negated)
+    return Clause(words, is_negated)
+
+
+def comparisons(test: Clause) -> Iterator[Comparison]:
+    """Yield the comparisons by size of which a single test needs one to hold."""
+    words, is_negated = test.words, test.is_negated
+    if operators := _outermost(words, ("<", "<=", ">", ">=")):
         left, right = words[: operators[0]], words[operators[0] + 1 :]
         is_greater = words[operators[0]].keyword.startswith(">") != is_negated
         yield Comparison(left, right) if is_greater else Comparison(right, left)
@@ -98,6 +125,16 @@ def comparisons(words: Words, *, is_negated: bool = False) -> Iterator[Compariso
         for middle in _outermost(bounds, ("AND",)) if has_not != is_negated else ():
             yield Comparison(bounds[:middle], value)
             yield Comparison(value, bounds[middle + 1 :])
+
+
+def names_in_calls(words: Words, functions: Collection[str]) -> set[str]:
+    """Return the names in the arguments of these functions."""
+    names = set()
+    for position, word in enumerate(words):
+        if word.keyword in functions and not word.name:
+            rest = words[position + 1 :]
+            names |= {each.name for each in rest[: _outermost(rest, (")",))[0]]}
+    return names
 
 
 def silence_of(words: Words) -> tuple[Words, Words] | None:

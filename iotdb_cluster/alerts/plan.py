@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, combinations, islice
+from typing import NamedTuple
 
 from msgspec import structs
 
 from iotdb_cluster.alerts.condition_text import (
     SILENT_FORM,
+    Clause,
     Word,
     Words,
     comparisons,
     conjunction,
     conjuncts,
+    names_in_calls,
+    parsed,
     silence_of,
     text_of,
     words_of,
@@ -35,7 +39,7 @@ from iotdb_cluster.tables.columns import unused_name
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
 
 CONVERSIONS_TRIED_MAX = 256  # sets of tags and attributes that are read as numbers
-MARGINS_MAX = 8
+WORST_VALUES_MAX = 32  # expressions from which the worst value is chosen
 NUMBERS = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE)
 FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
 
@@ -43,6 +47,10 @@ FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
 _SCHEDULE_FORMS = {
     (field, word) for field in ("HOUR", "DOW", "ISODOW", "DAY", "DOY", "MONTH") for word in ("(", "FROM")
 }
+_NAN_TESTS = ("ISNAN", "ISFINITE")
+# With these, or with several fields, 0.9.0 had other rules for NaN or for the worst value.
+_KEYWORDS_WITH_NEW_RULES = frozenset(["AND", "OR", "NOT", "<>", "!=", *_NAN_TESTS])
+_LEAST_MARGIN = "-1e308"
 _ONE_READING = (
     "the condition of an alert tests one reading at a time: compute aggregates and differences in a materialized "
     "view, and create the alert on that"
@@ -51,34 +59,47 @@ _COMPARISON = "write a comparison such as temp > 5, without quotes around it"
 _CONDITION_FORM = "Join comparisons with AND or OR, and put FOR before the duration: WHEN temp > 5 AND door FOR 5m"
 
 
+class ConditionParts(NamedTuple):
+    """The `names` of the columns in WHEN or UNTIL, and whether it has an OR."""
+
+    names: frozenset[str]
+    has_or: bool
+
+
 @dataclass(frozen=True, slots=True)
 class AlertPlan:
     """The analyzed conditions of an alert. Every tag of its `source` has a name that queries can use.
 
-    A *reading* is a row with a value in one of the `fields`, or any row if there are none. `used` are the columns
-    that the conditions name. `search` returns the tags of all devices that may have a reading which meets WHEN.
+    A *reading* is a row with a value in one of the `fields`, or any row if there are none. In those that `skip_nan`,
+    NaN is no value. `used` are the columns that the conditions name, and `limits` the tags and attributes that they
+    read as numbers. Episodes that were stored under another `rules_version` must be computed again.
 
-    `evaluation` reads the table `rows`, which has the row numbers and the `used` columns. It returns the number, WHEN,
-    whether that is null, UNTIL, the value that can become the worst, and how far that is beyond each of its limits. It
-    is empty for a plain SILENT, which every reading meets. `judgement` returns the first three, and whether each of the
-    `limits` is null. Those are the tags and attributes that are read as numbers. `keywords` are those of WHEN.
+    `search` returns the tags of all devices that may have a reading which meets WHEN. The other queries read the table
+    `rows`, which has the row numbers and the `used` columns. They return the number, and then:
 
-    If a silence counts only at some times of the day or the week, `schedule` reads `rows`, and returns the number and
-    whether the row's time counts. `evaluation` then lacks those tests.
+    * `evaluation`: WHEN, whether that is null, UNTIL, and pairs of a value that can become the worst and how far it is
+      beyond its limit. It is empty for a plain SILENT, which every reading meets.
+    * `judgement`: whether some reading could meet WHEN with these tags and attributes, WHEN and UNTIL, each followed
+      by whether it is null, and whether each of the `limits` is null.
+    * `schedule`: whether the row's time counts, if a silence counts only at some times of the day or the week. The
+      other queries lack those tests.
     """
 
     source: Table
     is_silence: bool
     fields: tuple[TableColumn, ...]
+    skip_nan: frozenset[TableColumn]
     used: tuple[TableColumn, ...]
+    limits: tuple[str, ...]
+    when: ConditionParts
+    until: ConditionParts
     worst_type: ClientType
+    rules_version: str
+    rows: Table
     search: str
     evaluation: str
     judgement: str
     schedule: str
-    limits: tuple[str, ...]
-    keywords: frozenset[str]
-    rows: Table
     warnings: tuple[WarningText, ...]
 
 
@@ -170,30 +191,53 @@ class _Binder:
         return [column for column in columns if column is not None and column.category is Category.FIELD]
 
 
-def _margins(binder: _Binder, when: Words) -> Iterator[tuple[str, str]]:
+class _WorstValue(NamedTuple):
+    """A `value` that can become the worst while all `guards` hold. It has a `margin` if it is compared by size."""
+
+    value: str
+    margin: str | None
+    guards: tuple[str, ...]
+
+
+def _worst_values(binder: _Binder, clause: Clause, guards: tuple[str, ...] = ()) -> list[_WorstValue]:
+    """Return the values of each part of an OR while that holds, and those of an AND's first comparison."""
+    if clause.is_or:
+        guarded = (_worst_values(binder, part, (*guards, part.text(binder.numeric))) for part in clause.parts)
+        return [value for values in guarded for value in values]
+    if clause.parts:
+        choices = [values for part in clause.parts if (values := _worst_values(binder, part, guards))]
+        return max(choices, key=lambda values: any(value.margin for value in values), default=[])
+    compared = [_WorstValue(*pair, guards) for pair in _margins(binder, clause)]
+    return compared or [_WorstValue(field.name, None, guards) for field in binder.fields_in(clause.words)[:1]]
+
+
+def _margins(binder: _Binder, test: Clause) -> Iterator[tuple[str, str]]:
     """Yield the side with a field of each comparison of numbers, and how far the comparison is from being false."""
-    for greater, less in comparisons(when):
-        sides = sorted(
-            (side for side in (greater, less) if binder.fields_in(side)), key=lambda side: _start(when, side)
-        )
+    for greater, less in comparisons(test):
+        sides = [side for side in (greater, less) if binder.fields_in(side)]
         if sides and all(binder.type_of(binder.sql(side)) in NUMBERS for side in (greater, less)):
             margin = f"CAST({binder.sql(greater)} AS DOUBLE) - CAST({binder.sql(less)} AS DOUBLE)"
-            yield binder.sql([word._replace(text=f" {word.text.strip()}") for word in sides[0]]), margin
+            yield binder.sql(min(sides, key=lambda side: _start(test.words, side))), margin
 
 
 def _start(words: Words, part: Words) -> int:
     return next(position for position, word in enumerate(words) if word is part[0])
 
 
-def _worst(binder: _Binder, when: Words, field: TableColumn) -> tuple[ClientType, list[str]]:
-    """Return the type of the worst value, its expression, and those of its margins."""
-    if pairs := list(_margins(binder, when)):
-        value = pairs[0][0]
-        margins = [margin for side, margin in pairs if side.lower() == value.lower()]
-        return ClientType.DOUBLE, [f"CAST({value} AS DOUBLE)", *margins[:MARGINS_MAX]]
-    kind = ClientType.DOUBLE if field.type in NUMBERS else ClientType.STRING
-    value = f"TRY_CAST({quote_name(field.name)} AS {kind.name})"
-    return kind, [value if binder.type_of(value) else f"CAST(NULL AS {kind.name})"]
+def _worst(binder: _Binder, when: Words, first_field: TableColumn) -> tuple[ClientType, list[str]]:
+    """Return the type of the worst value, and each expression for it followed by that of its margin."""
+    values = _worst_values(binder, parsed(when))
+    has_margins = any(value.margin for value in values)
+    kind = ClientType.DOUBLE if has_margins or first_field.type in NUMBERS else ClientType.STRING
+    expressions = []
+    for value, margin, guards in values[:WORST_VALUES_MAX]:
+        text = f"CAST({value} AS DOUBLE)" if margin else f"TRY_CAST({quote_name(value)} AS {kind.name})"
+        fits = margin or kind is ClientType.STRING or binder.source.by_name[value].type in NUMBERS
+        if not (fits and binder.type_of(text)):
+            text = f"CAST(NULL AS {kind.name})"
+        expressions.append(f"CASE WHEN {' AND '.join(guards)} THEN {text} END" if guards else text)
+        expressions.append(margin or (_LEAST_MARGIN if has_margins else "0e0"))
+    return kind, expressions
 
 
 def _silent_field(binder: _Binder, argument: Words, definition: AlertDefinition, precision: str) -> list[TableColumn]:
@@ -249,47 +293,55 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
                 f"SILENT can be combined only with tags and attributes, and '{fields[0].name}' is a field"
             )
         fields = _silent_field(binder, silence[0], definition, times.precision)
-        worst_type, worst = ClientType.DOUBLE, ["CAST(NULL AS DOUBLE)"]
+        worst_type, worst = ClientType.DOUBLE, ["CAST(NULL AS DOUBLE)", "0e0"]
 
     number = TableColumn(unused_name("row number", source.by_name), ClientType.INT64, Category.FIELD, -1)
-    rows = Table(INFORMATION_SCHEMA, definition.source.table, (number, *used))
-    limits = tuple(binder.numeric)
-    evaluation = search = judgement = schedule = ""
-    if silence is not None:
-        when, timed = _split_schedule(source, when)
-        if timed:
-            schedule = f"SELECT {quote_name(number.name)}, {binder.sql(timed)} IS TRUE FROM {binder.relation}"
-    if when:
-        tests = binder.sql(when), f"{binder.sql(when)} IS NULL", binder.sql(until) if until else "true"
-        evaluation = f"SELECT {', '.join([quote_name(number.name), *tests, *worst])} FROM {binder.relation}"
-    if silence is None:
-        search = _search(binder, when, fields)
-        unknown = (f"{binder.sql(words_of(quote_name(name)))} IS NULL" for name in limits)
-        judgement = f"SELECT {', '.join([quote_name(number.name), *tests[:2], *unknown])} FROM {binder.relation}"
-    keywords = frozenset(word.keyword for word in when)
-    queries = search, evaluation, judgement, schedule
+    when, timed = (when, []) if silence is None else _split_schedule(source, when)
+    tested = names_in_calls([*when, *until], _NAN_TESTS)
+    skip_nan = frozenset(field for field in fields if field.type in FLOATS and field.name not in tested)
+    when_sql, until_sql = (binder.sql(words) if words else "true" for words in (when, until))
+
+    def select(*items: str) -> str:
+        return f"SELECT {', '.join([quote_name(number.name), *items])} FROM {binder.relation}"
+
+    variable = {column.name for column in (source.time, *fields)}
+    may_meet = f"{parsed(when).text_without(variable, binder.numeric)} IS NOT FALSE" if when else "true"
+    missing_limits = (f"{binder.sql(words_of(quote_name(name)))} IS NULL" for name in binder.numeric)
+    has_new_rules = len(fields) > 1 or any(word.keyword in _KEYWORDS_WITH_NEW_RULES for word in (*when, *until))
     return AlertPlan(
-        source,
-        silence is not None,
-        tuple(fields),
-        used,
-        worst_type,
-        *queries,
-        limits,
-        keywords,
-        rows,
-        translation.warnings,
+        source=source,
+        is_silence=silence is not None,
+        fields=tuple(fields),
+        skip_nan=skip_nan,
+        used=used,
+        limits=tuple(binder.numeric),
+        when=_parts_of(when),
+        until=_parts_of(until),
+        worst_type=worst_type,
+        # In a schedule, 0.9.0 tested only the time of the last reading.
+        rules_version=" schedule" if timed else " values" if has_new_rules and silence is None else "",
+        rows=Table(INFORMATION_SCHEMA, definition.source.table, (number, *used)),
+        search=_search(binder, when, fields, skip_nan) if silence is None else "",
+        evaluation=select(when_sql, f"{when_sql} IS NULL", until_sql, *worst) if when else "",
+        judgement=select(may_meet, when_sql, f"{when_sql} IS NULL", until_sql, f"{until_sql} IS NULL", *missing_limits),
+        schedule=select(f"{binder.sql(timed)} IS TRUE") if timed else "",
+        warnings=translation.warnings,
     )
 
 
-def _search(binder: _Binder, when: Words, fields: Sequence[TableColumn]) -> str:
+def _parts_of(words: Words) -> ConditionParts:
+    return ConditionParts(frozenset(word.name for word in words), any(word.keyword == "OR" for word in words))
+
+
+def _search(binder: _Binder, when: Words, fields: Sequence[TableColumn], skip_nan: Collection[TableColumn]) -> str:
     """Return the query for the devices that may meet WHEN. A row that lacks a field takes its earlier value."""
     names = [quote_name(field.name) for field in fields]
     test = binder.sql(when)
     if len(names) > 1:
         lacks_one = " OR ".join(f"{name} IS NULL" for name in names)
         has_one = " OR ".join(f"{name} IS NOT NULL" for name in names)
-        test = f"{test} OR (({lacks_one}) AND ({has_one}))"
+        has_nan = "".join(f" OR isnan({quote_name(field.name)})" for field in fields if field in skip_nan)
+        test = f"{test} OR (({lacks_one}) AND ({has_one})){has_nan}"
     tags = ", ".join(quote_name(tag.name) for tag in binder.source.tags)
     return (
         f"SELECT {f'DISTINCT {tags}' if tags else '1'} FROM {binder.relation} WHERE {test}{'' if tags else ' LIMIT 1'}"

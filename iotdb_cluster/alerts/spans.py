@@ -77,12 +77,24 @@ class Readings(NamedTuple):
     def take(self, index: Array) -> Readings:
         return Readings._make(column[index] for column in self)
 
-    def with_resets(self, positions: Int64Array, times: Int64Array) -> Readings:
-        """Return these readings and, for some devices, one that ends any span."""
-        count = len(positions)
-        flags = np.zeros(count, np.bool_), np.ones(count, np.bool_)
-        resets = positions, times, *flags, np.zeros(count), np.zeros(count, self.values.dtype)
-        both = Readings(*map(np.concatenate, zip(self, resets, strict=True)))
+    @classmethod
+    def resets(cls, positions: Int64Array, time: int) -> Readings:
+        """Return a reading of each device that ends any span."""
+        zeros = np.zeros(len(positions))
+        return cls(positions, np.full(len(positions), time), zeros != 0, zeros == 0, zeros, zeros)
+
+    @classmethod
+    def first_of(cls, spans: Spans) -> Readings:
+        """Return the readings that began some spans. Each has its value only if that is the worst."""
+        is_worst = spans["worst_time"] == spans["start"]
+        flags = np.ones(len(spans), np.bool_), np.zeros(len(spans), np.bool_)
+        worst = np.where(is_worst, spans["margin"], -np.inf), np.where(is_worst, spans["worst"], np.array(None))
+        return cls(spans["position"], spans["start"], *flags, *worst)
+
+    @classmethod
+    def merged(cls, parts: Sequence[Readings]) -> Readings:
+        filled = [part for part in parts if len(part.times)] or parts
+        both = cls(*map(np.concatenate, zip(*filled, strict=True)))
         return both.take(np.lexsort((both.times, both.positions)))
 
 

@@ -60,6 +60,8 @@ class CreateAlert(TableStatement, frozen=True):
 class PreviewAlert(ReadOnlyStatement, frozen=True):
     definition: AlertDefinition
     since: int | None
+    zone: str | None = None  # these two as in `CreateAlert`
+    wait_ms: int | UnsetType | None = UNSET
 
     def authorize(self, caller: Caller) -> None:
         caller.require_on_table(TablePrivilege.SELECT, self.definition.source, by_tag=True)

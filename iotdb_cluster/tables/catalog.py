@@ -103,6 +103,13 @@ type DeviceTests = tuple[tuple[int, tuple[str, ...]], ...]
 DEFAULT_WAIT_MS = 60_000  # for the rows of a window that arrive after its end
 
 
+def window_wait_ms(source: Table, wait_ms: int | msgspec.UnsetType | None, *, is_silence: bool) -> int | None:
+    """Return how long after its end a window of an alert's source counts, or None if every row counts at once."""
+    if is_silence or not source.has_windows:
+        return None
+    return DEFAULT_WAIT_MS if wait_ms is msgspec.UNSET else wait_ms
+
+
 class Exemption(msgspec.Struct, frozen=True, array_like=True):
     """A mute or a retirement of some devices of an alert, from `start` until before `end`.
 
@@ -161,11 +168,12 @@ class AlertRule(msgspec.Struct, frozen=True):
     def receivers(self) -> tuple[str, ...]:
         return tuple(delivery.receiver for delivery in self.deliveries)
 
+    @property
+    def retirements(self) -> list[Exemption]:
+        return [exemption for exemption in self.exemptions if exemption.is_retirement]
+
     def wait_ms_on(self, source: Table) -> int | None:
-        """Return how long after its end a window of the source counts, or None if every row counts at once."""
-        if self.is_silence or not source.has_windows:
-            return None
-        return DEFAULT_WAIT_MS if self.wait_ms is msgspec.UNSET else self.wait_ms
+        return window_wait_ms(source, self.wait_ms, is_silence=self.is_silence)
 
     def charted_field(self, source: Table) -> str | None:
         """Return the present name of the field that the condition tests first, or None if there is none."""

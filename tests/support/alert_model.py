@@ -1,13 +1,32 @@
-"""A naive model of the episodes of alerts, which looks at one reading at a time."""
+"""A naive model of the episodes of alerts, which looks at one reading at a time.
+
+It is written from docs/alerts.md and docs/alert-reference.md. `RULES` has the sentences that it follows, and a test
+fails if the manual no longer has one of them.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+RULES = (
+    "An *episode* begins with the first reading that meets `WHEN`, provided that the condition then holds for the "
+    "duration after `FOR`.",
+    "It ends with a reading that no longer meets it or, with `UNTIL`, with one that also meets `UNTIL`.",
+    "A value lasts until the next one.",
+    "A row that lacks a field takes that field's previous value",
+    "NaN counts as a missing value, unless a condition applies `isnan` or `isfinite` to the field",
+    "A reading for which the condition fails, as with a division by zero, is ignored",
+    "Its readings count once they are at most five minutes ahead",
+    "**A silence** begins with a device's last reading. The time in which the cluster itself was down does not count.",
+    "Retiring ends a device's open episode, and the alert ignores it from then on.",
+    "The resumption counts as a reading with the device's latest values",
+    "A mute covers the episodes that lie within its times, whenever their rows arrive.",
+    "`worst` is the value that was furthest beyond its limit",
+)
 AHEAD_MS = 300_000
 Row = Mapping[str, Any]  # the fields and attributes of one device at one time, with None for null
 
@@ -34,7 +53,8 @@ def _holds(test: Callable[[Row], bool], row: Row) -> bool:
 class ModelAlert:
     """The clauses of an alert from WHEN on, and their meaning. Without a `value`, it is an alert on silence.
 
-    `margin` says how bad a row is, and `value` is what is reported of the worst one.
+    `margin` says how bad a row is, and `value` is what is reported of the worst one. The conditions apply `isnan`
+    to the fields in `nan_tested`.
     """
 
     text: str
@@ -44,6 +64,7 @@ class ModelAlert:
     until: Callable[[Row], bool] = lambda _: True
     value: Callable[[Row], Any] | None = None
     margin: Callable[[Row], float] = lambda _: 0
+    nan_tested: Collection[str] = ()
 
     def episodes(
         self,
@@ -54,19 +75,28 @@ class ModelAlert:
         outages: Iterable[tuple[int, int]] = (),
     ) -> list[ModelEpisode]:
         """Return the episodes of one device. A retirement lasts from its first time until before its second."""
+        retirements = list(retirements)
         readings: list[tuple[int, Row | None]] = [(start, None) for start, _ in retirements]
-        latest = dict.fromkeys(self.fields)
-        for time in sorted(time for time in rows if time <= now_ms + AHEAD_MS):
-            values = {field: rows[time][field] for field in self.fields if rows[time].get(field) is not None}
-            if self.value is None:
-                values = {field: value for field, value in values.items() if not _is_nan(value)}
-            latest |= values
-            if (values or not self.fields) and not any(start <= time < end for start, end in retirements):
+        resumptions = {end for _, end in retirements}
+        latest, is_known = dict.fromkeys(self.fields), False
+        for time in sorted(time for time in {*rows, *resumptions} if time <= now_ms + AHEAD_MS):
+            is_reading = time in rows and self.is_reading(rows[time])
+            latest |= self._values(rows.get(time, {}))
+            is_known |= is_reading
+            is_retired = any(start <= time < end for start, end in retirements)
+            if (is_reading or (time in resumptions and is_known)) and not is_retired:
                 readings.append((time, {**attributes, **latest}))
         readings.sort(key=lambda reading: reading[0])
         return (
             self._silences(readings, now_ms, list(outages)) if self.value is None else self._breaches(readings, now_ms)
         )
+
+    def _values(self, row: Row) -> dict[str, Any]:
+        values = {field: row[field] for field in self.fields if row.get(field) is not None}
+        return {field: value for field, value in values.items() if field in self.nan_tested or not _is_nan(value)}
+
+    def is_reading(self, row: Row) -> bool:
+        return bool(self._values(row)) or not self.fields
 
     def _silences(
         self, readings: list[tuple[int, Row | None]], now_ms: int, outages: list[tuple[int, int]]
@@ -86,8 +116,6 @@ class ModelAlert:
             try:
                 is_breach = row is not None and _holds(self.when, row)
             except ZeroDivisionError:  # a reading for which the condition fails is ignored
-                continue
-            if row is not None and not is_breach and any(_is_nan(row[field]) for field in self.fields):
                 continue
             is_episode = bool(span) and time - span[0][0] >= self.delay_ms
             if is_breach or (is_episode and row is not None and not _holds(self.until, row)):

@@ -69,8 +69,6 @@ class BacklogRunner:
 
     async def run(self, work: PastWork, low: int, high: int) -> bool:
         """Evaluate the changes in [low, high]: the new ones, and then the others. Return whether none is left."""
-        if low > high or not intersect([work.claimed.times, ((low, high),)]):
-            return True
         run, left_ms = partial(self._node.world.workers.run, pool=Pool.LONG), float(BACKLOG_MS)
         for is_new, changed in ((True, work.claim.new_changes), (False, work.claimed)):
             within = subtract(((low, high),), unite([work.result.refreshed, work.result.failed]))

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, bind_derived_table
 from iotdb_cluster.coordinator.views.jobs import SOURCE_FAILS
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.windows import RollupWindows
@@ -53,6 +54,26 @@ class Clock(NamedTuple):
         return min(self.last, self.hidden_from - 1)
 
 
+def clock_at(precision: str, now: int, windows_end: int | None, outages: Intervals = ()) -> Clock:
+    """Return the clock at a time. `windows_end` is the end of the last window that counts, if the source has any."""
+    ahead = from_ms(AHEAD_MS, precision)
+    if windows_end is None:
+        return Clock(now, now + ahead, outages=outages)
+    return Clock(windows_end, max(now, windows_end) + ahead, hidden_from=windows_end)
+
+
+async def current_windows_end(node: NodeContext, source: Table, wait_ms: int | None, now: int) -> int | None:
+    """Return the end of the last window that counts if its view is current, or None without a wait."""
+    if wait_ms is None:
+        return None
+    windows = await node.world.workers.run(windows_of, node, source, pool=Pool.LONG)
+    return _windows_end(windows, now, wait_ms, node.settings.timestamp_precision)
+
+
+def _windows_end(windows: RollupWindows, refreshed: int, wait_ms: int, precision: str) -> int:
+    return windows.bounds(refreshed - from_ms(wait_ms, precision))[0]
+
+
 class AlertClock:
     """The clock of one alert."""
 
@@ -71,23 +92,22 @@ class AlertClock:
     async def read(self) -> Clock | None:
         """Return the clock of a round, or None while it is unknown which windows of the source are complete."""
         node, precision = self._node, self._node.settings.timestamp_precision
-        ahead = from_ms(AHEAD_MS, precision)
         if self._plan.is_silence:
             await self._services.uptime.renew()
             if not (uptime := node.meta.state.uptime).seen_ms:
                 raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the cluster does not accept rows")
             now = from_ms(uptime.seen_ms, precision)
             outages = await self._schedule.with_pauses(uptime.outages_in(precision), now)
-            return Clock(now, now + ahead, outages=outages)
+            return clock_at(precision, now, None, outages)
         now = from_ms(node.world.clock.wall_ms(), precision)
         if self._wait_ms is None:
-            return Clock(now, now + ahead)
+            return clock_at(precision, now, None)
         if (refreshed := self._services.jobs.refreshed_windows(self._plan.source.id)) is not None:
             windows, refreshed_ms = refreshed
             if refreshed_ms not in self._restart:
-                self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
+                self._windows_end = _windows_end(windows, from_ms(refreshed_ms, precision), self._wait_ms, precision)
         if (end := self._windows_end) is None:
             if self._services.jobs.has_lasting_error(self._plan.source.id):  # statements must not wait for a round
                 raise RefreshStopped(SOURCE_FAILS)
             return None
-        return Clock(end, max(now, end) + ahead, hidden_from=end)
+        return clock_at(precision, now, end)

@@ -28,6 +28,12 @@ def _first_number(batches: list[RowBatch]) -> int:
     return next((batch.columns[0].tolist()[0] or 0 for batch in batches), 0)
 
 
+async def delete_events(services: RefreshServices, table: Table, first: int, last: int) -> None:
+    """Delete the rows of an alert's internal table whose numbers are in [first, last]."""
+    deletes = {(first, last): field_patterns(table, "*")}
+    await store_differences(services, table, RowDifferences([], deletes, np.empty(0, np.int64)))
+
+
 class Outbox:
     """The numbered events of one alert. A read waits for a running write, so it never skips an event."""
 
@@ -77,5 +83,4 @@ class Outbox:
         obsolete = f"SELECT max(time) FROM events WHERE noted_ms < {oldest_ms} OR time <= {delivered}"
         if last := await self._number(obsolete):
             first = await self._number("SELECT min(time) FROM events", last)
-            deletes = {(first, last): field_patterns(self._table, "*")}
-            await store_differences(self._services, self._table, RowDifferences([], deletes, np.empty(0, np.int64)))
+            await delete_events(self._services, self._table, first, last)

@@ -12,7 +12,7 @@ from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules, Spans, join
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.coordinator.alerts.clock import AHEAD_MS, windows_of
+from iotdb_cluster.coordinator.alerts.clock import clock_at, current_windows_end
 from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
@@ -27,7 +27,7 @@ from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.alert_statements import PreviewAlert
-from iotdb_cluster.tables.catalog import DEFAULT_WAIT_MS, Table
+from iotdb_cluster.tables.catalog import Table, window_wait_ms
 from iotdb_cluster.tables.errors import semantic_error
 
 DEFAULT_MS = 7 * DAY_MS
@@ -44,22 +44,19 @@ async def preview(
     """Return the episodes that an alert would have if the source began at a time, by their start."""
     node, source = services.node, plan.source
     precision, now = node.settings.timestamp_precision, current_time(node)
-    last = now + from_ms(AHEAD_MS, precision)
     first = now - from_ms(DEFAULT_MS, precision) if statement.since is None else max(statement.since, -TIME_MAX)
     if first > now:
         raise semantic_error("SINCE is in the future: write a time such as now() - 30d")
     queries = AlertQueries(services, call.session, call.zone, call.text, source)
     outages = node.meta.state.uptime.outages_in(precision) if plan.is_silence else ()
     outages = await Schedule(queries, plan).with_pauses(outages, now)
-    hidden_from = OPEN
-    if source.has_windows and not plan.is_silence:
-        windows = await node.world.workers.run(windows_of, node, source, pool=Pool.LONG)
-        hidden_from = windows.bounds(now - from_ms(DEFAULT_WAIT_MS, precision))[0]
-    rules = EpisodeRules(plan.is_silence, statement.definition.delay, min(now, hidden_from), OPEN + 1, outages)
+    wait_ms = window_wait_ms(source, statement.wait_ms, is_silence=plan.is_silence)
+    clock = clock_at(precision, now, await current_windows_end(node, source, wait_ms, now), outages)
+    rules, last = EpisodeRules(plan.is_silence, statement.definition.delay, clock.now, OPEN + 1, outages), clock.last
     search = DeviceSearch(queries, plan)
     evaluation = Evaluation(
         node.world.workers,
-        ReadingSource(queries, plan, hidden_from),
+        ReadingSource(queries, plan, clock.hidden_from),
         rules,
         first,
         last,

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, tzinfo
-from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -75,6 +74,7 @@ class AlertQueries:
         self._zone = zone
         self._text = text
         self._source = source
+        self._failing: set[str] = set()  # at most the three queries of a plan
 
     def _call(self, text: str) -> StatementCall:
         self._session.require_open()
@@ -102,24 +102,39 @@ class AlertQueries:
         """Run a query on the rows of a table in a scope and a time range, and `convert` its result on a worker."""
         return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms), times, convert)
 
-    async def evaluate[T](
-        self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]
-    ) -> tuple[T, CallerError | None]:
+    async def evaluate[T](self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]) -> T:
         """Compute expressions for the given rows of a system table, and `convert` the result on a worker.
 
-        An expression is null in the rows for which it fails. The first such error is returned too.
+        An expression is null in the rows for which it fails. A query that has failed once is expected to fail again.
         """
+        if query in self._failing:
+            return await self._evaluate(query, table, rows, convert, null_on_error)
+        return (await self.evaluate_with_error(query, table, rows, convert))[0]
 
-        def reader_at(now_ms: int) -> ScopedReader:
-            return _GivenRows(self.node, self._session, now_ms, table, rows)
-
-        run = partial(self._select, query, reader_at, (INT64_MIN, INT64_MAX), convert)
+    async def evaluate_with_error[T](
+        self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]
+    ) -> tuple[T, CallerError | None]:
+        """Return the result of `evaluate`, and the first error of an expression."""
         try:
-            return await run(), None
+            return await self._evaluate(query, table, rows, convert), None
         except CallerError as error:
             if not is_permanent(error):
                 raise
-            return await run(null_on_error), error
+            self._failing.add(query)
+            return await self._evaluate(query, table, rows, convert, null_on_error), error
+
+    async def _evaluate[T](
+        self,
+        query: str,
+        table: Table,
+        rows: pa.Table,
+        convert: Callable[[list[RowBatch]], T],
+        extension: PlanExtension | None = None,
+    ) -> T:
+        def reader_at(now_ms: int) -> ScopedReader:
+            return _GivenRows(self.node, self._session, now_ms, table, rows)
+
+        return await self._select(query, reader_at, (INT64_MIN, INT64_MAX), convert, extension)
 
     async def _select[T](
         self,

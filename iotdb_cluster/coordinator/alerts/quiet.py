@@ -45,6 +45,7 @@ class QuietPeriod:
             return  # its end can make an episode news
         ends = [clock.now + from_ms(QUIET_MS_MAX, self._node.settings.timestamp_precision)]
         ends.append(self._store.next_episode(rule.delay))
+        ends += (retirement.start for retirement in rule.retirements if retirement.start > clock.now)
         if (next_row := await self._search.first_row_time(ALL_GROUPS, clock.last_read + 1, TIME_MAX)) is not None:
             ends.append(next_row - (clock.last_read - clock.now))
         self._inputs, self._first, self._times = inputs, first, range(clock.now, min(ends))

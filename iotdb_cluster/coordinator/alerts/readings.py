@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -9,31 +10,35 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.alerts.devices import DeviceGroup
-from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
+from iotdb_cluster.alerts.plan import AlertPlan
 from iotdb_cluster.alerts.spans import OPEN, Readings
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MIN, MIB
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.table_sql.execute.hold.readings import NO_ROW, ReadingSearch
+from iotdb_cluster.table_sql.plan.held_spans import Method, Track
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.arrays import column_of, integer_array, single_array, to_arrow, to_int64
-from iotdb_cluster.tables.catalog import Category
-from iotdb_cluster.tables.scans.interface import DeviceList, LatestScan, RowScan, TableReader
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.scans.interface import DeviceList, RowScan, TableReader
 
 READ_BYTES_MAX = tunable(8 * MIB, tests=(200,))  # of the rows of one read; their evaluation needs a few times that
 
 
 class EvaluatedRows(NamedTuple):
-    """The `readings` of a time range. The devices at `last_positions` have rows in it.
+    """The `readings` of a time range. The devices at `last_positions` have some, and those at `nan_positions` a NaN.
 
-    `value_times` has, for each field and each of those devices, the time of its last value, or INT64_MIN.
+    `value_times` has, for each field and each of the former, the time of its last value, or INT64_MIN.
     """
 
     readings: Readings
     last_positions: Int64Array
     value_times: Int64Array
+    nan_positions: Int64Array
 
 
 class _Rows(NamedTuple):
@@ -41,51 +46,128 @@ class _Rows(NamedTuple):
 
     positions: Int64Array
     times: Int64Array
-    has_nan: BoolArray
     table: pa.Table
+
+
+class _FilledRows(NamedTuple):
+    """The `rows` of a time range, and the other fields of `EvaluatedRows`."""
+
+    rows: _Rows
     last_positions: Int64Array
     value_times: Int64Array
+    nan_positions: Int64Array
 
 
-def no_readings() -> Readings:
-    numbers, flags = np.empty(0, np.int64), np.empty(0, np.bool_)
-    return Readings(numbers, numbers, flags, flags, np.empty(0), np.empty(0))
+class EdgeValues(NamedTuple):
+    """For each device of a list, the time of its first or last row, and such a value of each field with its time.
+
+    A time is INT64_MIN where there is no such row or value.
+    """
+
+    row_times: Int64Array
+    values: list[Column]
+    times: list[Int64Array]
+
+
+def edge_values(
+    search: ReadingSearch,
+    devices: DeviceList,
+    fields: Sequence[TableColumn],
+    times: tuple[int, int],
+    skip_nan: Collection[TableColumn] = (),
+) -> Steps[EdgeValues]:
+    """Return the values at the search's end of a time range."""
+    tracks = [Track(field.name, Method.COUNTER if field in skip_nan else Method.PREVIOUS) for field in fields]
+    found = yield from search.find(devices, tracks, *(times if len(devices) else (1, 0)))
+    readings = [found.by_track[track] for track in tracks]
+    value_times = [np.where(each.values.mask(), each.times, INT64_MIN) for each in readings]
+    return EdgeValues(found.row_times, [each.values for each in readings], value_times)
+
+
+def is_nan(values: Column) -> BoolArray:
+    """Return which values of a column of floats are NaN."""
+    flags: BoolArray = values.mask() & np.isnan(np.asarray(values.values))
+    return flags
+
+
+def in_row_order(batches: list[RowBatch]) -> list[Column]:
+    """Return the results of a query on a plan's `rows`, in their order and without their numbers."""
+    result = concat_rows(batches)
+    numbers = np.asarray(result.columns[0].values)
+    return list((result if (numbers[1:] > numbers[:-1]).all() else result[np.argsort(numbers)]).columns[1:])
+
+
+def evaluation_input(plan: AlertPlan, count: int, columns: dict[int, pa.Array]) -> pa.Table:
+    """Return the `rows` of a plan, given its used columns by their ids."""
+    arrays = [integer_array(np.arange(count)), *(columns[column.id] for column in plan.used)]
+    return pa.Table.from_arrays(arrays, list(plan.rows.by_name))
 
 
 class ReadingSource:
     """The readings of an alert's source. Those from `hidden_from` on are left out."""
 
     def __init__(self, queries: AlertQueries, plan: AlertPlan, hidden_from: int = OPEN) -> None:
-        self._hidden_from = hidden_from
+        self.hidden_from = hidden_from
         self._queries = queries
         self._plan = plan
+        self._per_second = PER_SECOND[queries.node.settings.timestamp_precision]
         self.carries_values = len(plan.fields) > 1  # a reading can take values from earlier rows
-        self._labels = [column.name for column in plan.used if column.category in (Category.TAG, Category.ATTRIBUTE)]
+        self._labels = [column for column in plan.used if column.category in (Category.TAG, Category.ATTRIBUTE)]
 
     async def read(self, group: DeviceGroup, is_wanted: BoolArray, low: int, high: int) -> EvaluatedRows | None:
         """Evaluate the wanted devices in [low, high]. Return None if their rows are too many, unless low is high."""
-        plan = self._plan
-        steps = partial(self._rows, group=group, is_wanted=is_wanted, low=low, high=min(high, self._hidden_from - 1))
-        if (rows := await self._queries.scan(plan.source, ALL_GROUPS, steps)) is None:
+        steps = partial(self._rows, group=group, is_wanted=is_wanted, low=low, high=min(high, self.hidden_from - 1))
+        if (filled := await self._queries.scan(self._plan.source, ALL_GROUPS, steps)) is None:
             return None
-        if not len(rows.times):
-            readings = no_readings()
-        elif plan.evaluation:
-            readings, _ = await self._queries.evaluate(
-                plan.evaluation, plan.rows, rows.table, partial(self._readings, rows)
-            )
-        else:
-            zeros = np.zeros(len(rows.times))
-            readings = Readings(rows.positions, rows.times, zeros == 0, zeros != 0, zeros, zeros)
-        return EvaluatedRows(readings, rows.last_positions, rows.value_times)
+        return EvaluatedRows(await self._evaluate(filled.rows), *filled[1:])
+
+    async def latest(self, group: DeviceGroup, is_wanted: BoolArray, time: int) -> Readings:
+        """Return a reading at a time for each wanted device that has had a value, with its latest values."""
+        steps = partial(self._latest_rows, group=group, is_wanted=is_wanted, time=time)
+        return await self._evaluate(await self._queries.scan(self._plan.source, ALL_GROUPS, steps))
+
+    async def _evaluate(self, rows: _Rows) -> Readings:
+        plan = self._plan
+        if plan.evaluation and len(rows.times):
+            return await self._queries.evaluate(plan.evaluation, plan.rows, rows.table, partial(_readings, rows))
+        zeros = np.zeros(len(rows.times))
+        return Readings(rows.positions, rows.times, zeros == 0, zeros != 0, zeros, zeros)
+
+    def _devices(
+        self, reader: TableReader, group: DeviceGroup, is_wanted: BoolArray
+    ) -> Steps[tuple[DeviceList, Int64Array]]:
+        source, labels = self._plan.source, (label.name for label in self._labels)
+        listed = yield from reader.devices(source, group.filter([tag.name for tag in source.tags], labels))
+        return group.find_in(listed, is_wanted)
+
+    def _last_values(
+        self, reader: TableReader, devices: DeviceList, fields: Sequence[TableColumn], time: int
+    ) -> Steps[EdgeValues]:
+        search = ReadingSearch(reader, self._per_second, "last")
+        return edge_values(search, devices, fields, (INT64_MIN, time), self._plan.skip_nan)
+
+    def _input(self, devices: DeviceList, entries: Int64Array, times: Int64Array, values: list[pa.Array]) -> pa.Table:
+        plan, indexes = self._plan, integer_array(entries)
+        columns = {label.id: devices.labels[label.name].take(indexes) for label in self._labels}
+        columns |= zip((field.id for field in plan.fields), values, strict=True)
+        return evaluation_input(plan, len(times), columns | {plan.source.time.id: integer_array(times)})
+
+    def _latest_rows(self, reader: TableReader, group: DeviceGroup, is_wanted: BoolArray, time: int) -> Steps[_Rows]:
+        fields = self._plan.fields
+        devices, positions = yield from self._devices(reader, group, is_wanted)
+        last = yield from self._last_values(reader, devices, fields, time)
+        last_times = np.maximum.reduce(last.times or [last.row_times])
+        entries = np.argsort(last_times)[::-1][: np.count_nonzero(last_times != NO_ROW)]
+        owners, newest = np.unique(positions[entries], return_index=True)  # devices of the tree can share their tags
+        entries, times = entries[newest], np.full(len(owners), time)
+        values = [to_arrow(column[entries], field.type) for field, column in zip(fields, last.values, strict=True)]
+        return _Rows(owners, times, self._input(devices, entries, times, values))
 
     def _rows(
         self, reader: TableReader, group: DeviceGroup, is_wanted: BoolArray, low: int, high: int
-    ) -> Steps[_Rows | None]:
-        source = self._plan.source
-        listed = yield from reader.devices(source, group.filter([tag.name for tag in source.tags], self._labels))
-        devices, positions = group.find_in(listed, is_wanted)
-        columns = source.time.name, *(field.name for field in self._plan.fields)
+    ) -> Steps[_FilledRows | None]:
+        devices, positions = yield from self._devices(reader, group, is_wanted)
+        columns = self._plan.source.time.name, *(field.name for field in self._plan.fields)
         cursor = reader.scan(RowScan(devices, columns, low, high, with_positions=True))
         batches = []
         size = 0
@@ -106,91 +188,59 @@ class ReadingSource:
         times: Int64Array,
         fields: list[pa.Array],
         low: int,
-    ) -> Steps[_Rows]:
+    ) -> Steps[_FilledRows]:
         """Keep the rows that are readings, and give each field without a value the device's previous one."""
-        plan = self._plan
-        has_values = [np.asarray(column_of(values.is_valid()).values, np.bool_) for values in fields]
-        is_reading = np.logical_or.reduce(has_values) if fields else np.ones(len(times), np.bool_)
-        if plan.is_silence:
-            is_reading &= ~self._has_nan(fields, len(times))
-        rows = np.flatnonzero(is_reading)
+        plan, has_values, has_nan = self._plan, [], np.zeros(len(times), np.bool_)
+        for field, values in zip(plan.fields, fields, strict=True):
+            is_skipped = is_nan(column_of(values)) if field in plan.skip_nan else np.zeros(len(times), np.bool_)
+            has_values.append(np.asarray(column_of(values.is_valid()).values, np.bool_) & ~is_skipped)
+            has_nan |= is_skipped
+        nan_positions = np.unique(positions[entries[has_nan]])
+        rows = np.flatnonzero(np.logical_or.reduce(has_values)) if fields else np.arange(len(times))
         if plan.source.view is not None:  # several devices of the tree can have the same tags
             rows = rows[np.lexsort((times[rows], positions[entries[rows]]))]
         entries, times = entries[rows], times[rows]
         owners = positions[entries]
         is_first = np.diff(owners, prepend=-1) != 0
         is_last = np.diff(owners, append=-1) != 0
-        columns = {label: devices.labels[label].take(integer_array(entries)) for label in self._labels}
-        columns[plan.source.time.name] = integer_array(times)
-        value_times = np.empty((len(fields), np.count_nonzero(is_last)), np.int64)
+
+        filled, value_times = [], np.empty((len(fields), np.count_nonzero(is_last)), np.int64)
         for index, (field, values, has_value) in enumerate(zip(plan.fields, fields, has_values, strict=True)):
             latest = np.maximum.accumulate(np.where(has_value[rows] | is_first, np.arange(len(rows)), 0))
             sources, source_times = rows[latest], times[latest]
             if (is_missing := ~has_value[sources]).any():
-                earlier, indexes, earlier_times = yield from _previous(
-                    reader, devices, entries[is_missing], field.name, low
-                )
-                sources[is_missing] = np.where(indexes < 0, sources[is_missing], len(values) + indexes)
-                source_times[is_missing] = earlier_times
-                values = pa.concat_arrays([values, earlier])
-            columns[field.name] = values.take(integer_array(sources))
+                distinct, numbers = np.unique(entries[is_missing], return_inverse=True)
+                earlier = yield from self._last_values(reader, devices.take(distinct), [field], low - 1)
+                sources[is_missing] = len(values) + numbers
+                source_times[is_missing] = earlier.times[0][numbers]
+                values = pa.concat_arrays([values, to_arrow(earlier.values[0], field.type)])
+            filled.append(values.take(integer_array(sources)))
             value_times[index] = source_times[is_last]
-        arrays = [integer_array(np.arange(len(rows))), *(columns[column.name] for column in plan.used)]
-        has_nan = self._has_nan([columns[field.name] for field in plan.fields], len(rows))
-        table = pa.Table.from_arrays(arrays, list(plan.rows.by_name))
-        return _Rows(owners, times, has_nan, table, owners[is_last], value_times)
-
-    def _has_nan(self, fields: list[pa.Array], count: int) -> BoolArray:
-        has_nan = np.zeros(count, np.bool_)
-        for field, values in zip(self._plan.fields, fields, strict=True):
-            if field.type in FLOATS:
-                column = column_of(values)
-                has_nan |= column.mask() & np.isnan(np.asarray(column.values))
-        return has_nan
-
-    def _readings(self, rows: _Rows, batches: list[RowBatch]) -> Readings:
-        result = concat_rows(batches)
-        _, when, is_null, until, worst, *margins = result[np.argsort(np.asarray(result.columns[0].values))].columns
-        breaches = is_true(when)
-        margin = np.full(len(breaches), -np.inf) if margins else np.zeros(len(breaches))
-        for column in margins:
-            margin = np.fmax(margin, np.where(column.mask(), np.asarray(column.values), np.nan))
-        readings = Readings(
-            rows.positions,
-            rows.times,
-            breaches,
-            is_true(until) & ~breaches,
-            margin,
-            _cells(worst),
-        )
-        # Neither a broken sensor nor an error of the condition may end an episode.
-        return readings.take(breaches | ((when.mask() | is_null.mask()) & ~rows.has_nan))
+        table = self._input(devices, entries, times, filled)
+        return _FilledRows(_Rows(owners, times, table), owners[is_last], value_times, nan_positions)
 
 
-def _cells(column: Column) -> np.ndarray:
+def _readings(rows: _Rows, batches: list[RowBatch]) -> Readings:
+    when, is_null, until, *pairs = in_row_order(batches)
+    breaches = is_true(when)
+    margins, values = np.full(len(breaches), -np.inf), _cells(pairs[0])
+    has_value = np.zeros(len(breaches), np.bool_)
+    for value, margin in zip(pairs[::2], pairs[1::2], strict=True):
+        distances = np.fmax(np.where(margin.mask(), np.asarray(margin.values), -np.inf), -np.inf)
+        is_worse = value.mask() & (~has_value | (distances > margins))
+        margins = np.where(is_worse, distances, margins)
+        values = values if value is pairs[0] else np.where(is_worse, _cells(value), values)
+        has_value |= is_worse
+    if (breaches & ~has_value).any():
+        values = np.where(has_value, values, np.array(None))
+    readings = Readings(rows.positions, rows.times, breaches, is_true(until) & ~breaches, margins, values)
+    is_judged = when.mask() | is_null.mask()  # an error of the condition must not end an episode
+    return readings if is_judged.all() else readings.take(is_judged)
+
+
+def _cells(column: Column) -> Array:
     """Return numbers with NaN for null, or strings with None. Rows with equal strings share one object."""
     if not isinstance(column.values, TextColumn):
         return np.where(column.mask(), np.asarray(column.values), np.nan)
     encoded = to_arrow(column, ClientType.STRING).dictionary_encode(null_encoding="encode")
     return np.array(encoded.dictionary.to_pylist(), object)[to_int64(encoded.indices)]
-
-
-def _previous(
-    reader: TableReader, devices: DeviceList, entries: Int64Array, field: str, before: int
-) -> Steps[tuple[pa.Array, Int64Array, Int64Array]]:
-    """Return the last values of a field before a time, and for each entry the index and time of its value.
-
-    These are -1 and INT64_MIN for a device without one.
-    """
-    distinct, numbers = np.unique(entries, return_inverse=True)
-    cursor = reader.scan(LatestScan(devices.take(distinct), (field,), INT64_MIN, before - 1))
-    batches = []
-    while (batch := (yield from cursor.next())) is not None:
-        batches.append(batch)
-    table = pa.Table.from_batches(batches, cursor.schema)
-    values, found = single_array(table["last_0"]), to_int64(table["device"])
-    found_times = column_of(single_array(table["last_time_0"]))
-    indexes, times = np.full(len(distinct), -1), np.full(len(distinct), INT64_MIN)
-    indexes[found] = np.arange(len(found))
-    times[found] = np.where(found_times.mask(), np.asarray(found_times.values), INT64_MIN)
-    return values, indexes[numbers], times[numbers]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
+from collections.abc import Sequence
 from functools import cached_property, partial
 
 from iotdb_cluster.alerts.notices import Events
@@ -12,8 +13,9 @@ from iotdb_cluster.alerts.plan import plan_alert
 from iotdb_cluster.alerts.rows import event_columns
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.time_ranges import ALL_TIME, intersect, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, unite
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.backlog import BacklogRunner, PastWork
@@ -28,6 +30,7 @@ from iotdb_cluster.coordinator.alerts.quiet import QuietPeriod
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
 from iotdb_cluster.coordinator.alerts.removed_episodes import RemovedEpisodes
 from iotdb_cluster.coordinator.alerts.restored_rows import restored_rows
+from iotdb_cluster.coordinator.alerts.retirements import Resumptions
 from iotdb_cluster.coordinator.alerts.round_states import EventCheck, Order, Pause
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
@@ -53,7 +56,7 @@ from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.scopes import ViewLabels
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.alert_statements import definition_of
-from iotdb_cluster.tables.catalog import AlertRule, Table
+from iotdb_cluster.tables.catalog import AlertRule, Exemption, Table
 from iotdb_cluster.tables.layout import attribute_key
 
 RECENT_MS = tunable(900_000, tests=(20_000,))  # for which the leader remembers all spans
@@ -63,7 +66,6 @@ RELOAD_MS = 30_000  # after a takeover or a failure, during which an earlier wri
 UPKEEP_MS = HOUR_MS
 PAUSE_MS_PER_DEVICE = 0.5  # each round has a cost for every device, however few its rows
 SOURCE_WAIT_MS = 1_000  # between the rounds of an alert whose view has not been refreshed yet
-SCHEDULE_RULES = " schedule"  # 0.9.0 tested only the time of the last reading, so its episodes are computed again
 EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
 
 
@@ -95,10 +97,11 @@ class AlertRefresher:
         self._clock = AlertClock(services, self._queries, self._plan, self._rule)
         self._backlog = BacklogRunner(node, self._permits, self._search, self._labels)
         self._quiet = QuietPeriod(node, alert, self._search, self._store)
-        self._unjudged = UnjudgedWatch(self._queries, self._plan)
+        self._unjudged = UnjudgedWatch(self._queries, self._plan, alert)
+        self._resumptions = Resumptions(alert)
         self._trackers = TrackerClient(node, binding.storage_id)
         attributes = tuple(attribute_key(column) for column in source.attributes if column in self._plan.used)
-        version = binding.version + SCHEDULE_RULES * bool(self._plan.schedule)
+        version = binding.version + self._plan.rules_version
         self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, version)
         self._followed: object = None  # identifies the last claim whose changes have reached what is remembered
         self._reload_until_ms = math.inf
@@ -247,9 +250,9 @@ class AlertRefresher:
                 result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
                 await self._follow(claim)
             # An episode that was found in the past is told in a later round.
-            has_past = bool(self._uploading or claim.relabeled) or self._has_past(claim, clock)
-            await self._evaluate(claim, clock, result)
-            if not has_past and self._has_settled(claim, result):
+            has_waiting_news = bool(self._uploading)
+            has_past = await self._evaluate(claim, clock, result)
+            if not (has_waiting_news or has_past) and self._has_settled(claim, result):
                 await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
         if self._unjudged.is_due:
             async with self._permits.for_present():
@@ -259,28 +262,24 @@ class AlertRefresher:
         result.unjudged = self._unjudged.devices
         return result
 
-    def _has_past(self, claim: ViewClaim, clock: Clock) -> bool:
-        last = self._live_start(claim.changes, clock.last_passed) - 1
-        return self._first_evaluated <= last and bool(
-            intersect([claim.changes.times, ((self._first_evaluated, last),)])
-        )
-
     def _has_settled(self, claim: ViewClaim, result: RefreshResult) -> bool:
         """Return whether a round has met no change, and has left nothing for the next one."""
         has_work = self._event_check is not EventCheck.DONE or self._store.recent == OPEN or not result.is_complete
-        return not (self._plan.is_silence or claim.new_changes.times or has_work)
+        resumptions = self._resumptions.pending(self._rule.retirements, self._first_evaluated)
+        return not (self._plan.is_silence or claim.new_changes.times or has_work or resumptions.by_device)
 
-    async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> None:
-        """Evaluate the present and a part of the backlog, and release what is done."""
+    async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> bool:
+        """Evaluate the present and a part of the backlog, and release what is done. Return whether it had a past."""
         first, now = self._first_evaluated, clock.last_passed
         # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
         relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
         derived = ViewChanges(((now + 1, TIME_MAX),), relabeled)
         claimed = claim.changes | ViewChanges((), relabeled)
         live_low = max(first, self._live_start(claimed, now))
+        past = intersect([claimed.times, ((first, live_low - 1),)]) if first < live_low else ()
         recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
         await self._store.forget_before(recent)
-        evaluator = self._evaluator(clock, recent)
+        evaluator, retirements = self._evaluator(clock, recent), self._rule.retirements
         device_count = self._device_count = await self._search.device_count()
 
         async def evaluate_present() -> None:
@@ -293,6 +292,7 @@ class AlertRefresher:
             result.pause_ms = 0 if self._pause is Pause.SKIPPED else PAUSE_MS_PER_DEVICE * device_count
             self._uploading.clear()
             result.add_refreshed(live_low, now)
+            self._resumptions.record(retirements, ((live_low, now),) if live_low <= now else ())
             result.has_present = True
 
         order = self._order
@@ -301,7 +301,7 @@ class AlertRefresher:
                 await evaluate_present()
             self._order = Order.PAST_FIRST
             work = PastWork(evaluator, self._rule, claim, claimed, device_count, result)
-            if not await self._backlog.run(work, first, live_low - 1):
+            if not await self._evaluate_past(work, retirements, past, live_low - 1):
                 self._order, result.is_complete = Order.PRESENT_FIRST, False
             if order is Order.PAST_FIRST:
                 await evaluate_present()
@@ -315,6 +315,25 @@ class AlertRefresher:
             (OPEN, ALL_TIME[0][1]),
         )
         await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
+        return bool(past)
+
+    async def _evaluate_past(
+        self, work: PastWork, retirements: Sequence[Exemption], past: Intervals, high: int
+    ) -> bool:
+        """Evaluate the `past` changes, and then the resumptions up to `high`. Return whether nothing is left."""
+        first = self._first_evaluated
+        if past:
+            self._resumptions.outdate_after(past[0][0])
+            if not await self._backlog.run(work, first, high):
+                return False
+        pending = self._resumptions.pending(retirements, first)
+        if not pending.times or pending.times[0][0] > high:
+            return True
+        own = RefreshResult(is_complete=True)
+        is_done = await self._backlog.run(work._replace(claim=ViewClaim({}), claimed=pending, result=own), first, high)
+        self._resumptions.record(retirements, own.refreshed)
+        work.result.window_error = work.result.window_error or own.window_error
+        return is_done
 
     def _evaluator(self, clock: Clock, recent: int) -> SliceEvaluator:
         node, plan = self._node, self._plan
@@ -325,7 +344,8 @@ class AlertRefresher:
             self._first_evaluated,
             clock.last,
             self._length(SHORT_TIME_MS),
-            [exemption for exemption in self._rule.exemptions if exemption.is_retirement],
+            self._rule.retirements,
+            has_expired_rows=frozen_before(node, self.binding.table) > INT64_MIN,
         )
         return SliceEvaluator(
             evaluation,
@@ -349,6 +369,7 @@ class AlertRefresher:
         losses = self._node.meta.state.losses[-1:]
         if self._followed != (claim.replaced_ids, losses):
             self._store.forget()
+            self._resumptions.outdate_after(-TIME_MAX)
             self._reload_until_ms = now_ms + RELOAD_MS
             self._event_check = EventCheck.DUE
         has_own_changes = any(self._labels.selects_view(change.selectors) for change in claim.new_changes.by_device)

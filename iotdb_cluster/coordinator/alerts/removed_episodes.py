@@ -13,6 +13,7 @@ from iotdb_cluster.alerts.notices import Events, nearest_closed
 from iotdb_cluster.alerts.rows import event_rows, stored_events
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, no_spans
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.coordinator.alerts.outbox import delete_events
 from iotdb_cluster.coordinator.alerts.queries import own_queries
 from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.services import RefreshServices
@@ -20,7 +21,6 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.writes.deletes import field_patterns
 
 
 class RemovedEpisodes:
@@ -63,5 +63,4 @@ class RemovedEpisodes:
         numbers = -first_end + 1 if len(self._node.meta.state.undo) else -TIME_MAX, -1
         query = "SELECT time FROM events LIMIT 1"
         if numbers[0] < 0 and await self._queries.select(query, self._table, ALL_GROUPS, numbers, bool):
-            deletes = {numbers: field_patterns(self._table, "*")}
-            await store_differences(self._services, self._table, RowDifferences([], deletes, np.empty(0, np.int64)))
+            await delete_events(self._services, self._table, *numbers)

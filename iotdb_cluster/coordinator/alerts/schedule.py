@@ -30,6 +30,8 @@ class Schedule:
         self._precision = queries.node.settings.timestamp_precision
         self._pauses: Intervals = ()
         self._computed = range(0)
+        self._outages: Intervals | None = None  # those in `_united`
+        self._united: Intervals = ()
 
     async def with_pauses(self, outages: Intervals, now: int) -> Intervals:
         """Return some outages together with all pauses up to a time."""
@@ -39,7 +41,11 @@ class Schedule:
             future = from_ms(FUTURE_MS, self._precision)
             self._pauses = await self._compute(now - from_ms(HISTORY_MS, self._precision), now + 2 * future)
             self._computed = range(now - future, now + future)
-        return await self._queries.node.world.workers.run(unite, [outages, self._pauses], pool=Pool.LONG)
+            self._outages = None
+        if outages != self._outages:
+            self._united = await self._queries.node.world.workers.run(unite, [outages, self._pauses], pool=Pool.LONG)
+            self._outages = outages
+        return self._united
 
     async def _compute(self, low: int, high: int) -> Intervals:
         step, rows = from_ms(STEP_MS, self._precision), self._plan.rows
@@ -56,5 +62,4 @@ class Schedule:
             return tuple((first, stop - 1) for first, stop in zip(edges[::2], edges[1::2], strict=True))
 
         source = Table(rows.database, rows.name, (number, time))
-        intervals, _ = await self._queries.evaluate(self._plan.schedule, source, table, pauses)
-        return intervals
+        return await self._queries.evaluate(self._plan.schedule, source, table, pauses)

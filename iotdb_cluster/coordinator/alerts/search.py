@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from iotdb_cluster.alerts.devices import all_names, listed_names, names_of
@@ -12,17 +14,19 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.readings import edge_values, is_nan
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.table_sql.execute.hold.readings import ReadingSearch
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.views.scopes import GroupScope
 from iotdb_cluster.tables.arrays import column_of, to_int64
+from iotdb_cluster.tables.catalog import Exemption
 from iotdb_cluster.tables.scans.devices import device_count
 from iotdb_cluster.tables.scans.interface import (
     AggregateScan,
     DeviceFilter,
     DeviceList,
-    LatestScan,
     ListForm,
     TableReader,
 )
@@ -137,16 +141,29 @@ class DeviceSearch:
 
     async def carrying_values(self, scope: GroupScope, low: int, high: int) -> set[str]:
         """Return the devices whose first reading in [low, high] lacks a field, and so takes an earlier value."""
-        fields = tuple(field.name for field in self._plan.fields)
+        plan = self._plan
 
         def steps(reader: TableReader) -> Steps[set[str]]:
             devices = yield from self._devices(reader, low, high)
-            cursor = reader.scan(LatestScan(devices, fields, low, high, ("first",)))
+            search = ReadingSearch(reader, PER_SECOND[self._queries.node.settings.timestamp_precision], "first")
+            first = yield from edge_values(search, devices, plan.fields, (low, high))
+            carries = (np.array(first.times) != first.times[0]).any(axis=0)
+            for field, values in zip(plan.fields, first.values, strict=True):
+                carries |= field in plan.skip_nan and is_nan(values)
+            return set(listed_names(devices, np.flatnonzero(carries)))
+
+        return await self._queries.scan(self._source, scope, steps) if len(plan.fields) > 1 and low <= high else set()
+
+    async def resumed(self, retirements: Sequence[Exemption], scope: GroupScope, low: int, high: int) -> set[str]:
+        """Return the devices of the retirements that end in [low, high]."""
+        tags = self._source.tags
+        ended = [item.devices for item in retirements if low <= item.end <= high and item.devices[-1][0] < len(tags)]
+
+        def steps(reader: TableReader) -> Steps[set[str]]:
             names: set[str] = set()
-            while (batch := (yield from cursor.next())) is not None:
-                columns = [column_of(batch[f"first_time_{index}"]) for index in range(len(fields))]
-                times = np.array([np.where(column.mask(), np.asarray(column.values), low - 1) for column in columns])
-                names.update(listed_names(devices, to_int64(batch["device"])[(times != times[0]).any(axis=0)]))
+            for tests in ended:
+                values = {tags[position].name: values for position, values in tests}
+                names |= all_names((yield from reader.devices(self._source, DeviceFilter(values, self._tag_names))))
             return names
 
-        return await self._queries.scan(self._source, scope, steps) if len(fields) > 1 and low <= high else set()
+        return await self._queries.scan(self._source, scope, steps) if ended else set()

@@ -70,6 +70,8 @@ class SliceEvaluator:
         first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
         known = await self._store.overlapping(scope, change.low, change.high)
         names = await self._search.onsets(rules, scope, first, change.high, device_count)
+        earliest = max(rules.lookback(change.low), evaluation.first) if rules.is_silence else first
+        names |= await self._search.resumed(evaluation.retirements, scope, earliest, change.high)
         names |= await self._search.carrying_values(scope, change.high + 1, evaluation.last)
 
         def candidates() -> DeviceGroups:

@@ -23,7 +23,7 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, frozen_before
 from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.jobs import CURRENT_LAG_MS_MAX
@@ -81,7 +81,10 @@ class AlertStatements:
 
     async def _preview(self, call: StatementCall, statement: st.PreviewAlert, context: ParseContext) -> ResultSet:
         source = TableAccess(self._node, call.session).readable_table(statement.definition.source)
+        call = call if statement.zone is None else replace(call, zone=zone_info(checked_zone(statement.zone)))
         plan = await self._plan(statement.definition, source, context, call.zone)
+        if statement.wait_ms is not UNSET:
+            _check_windows(plan)
         await self._services.load("preview")
         from iotdb_cluster.coordinator.alerts.preview import preview
 
@@ -193,10 +196,7 @@ class AlertStatements:
             )
 
     def _check_wait(self, plan: AlertPlan) -> None:
-        if plan.is_silence or not plan.source.has_windows:
-            raise semantic_error(
-                "the property 'wait' applies only to a materialized view, and not to SILENT: remove it"
-            )
+        _check_windows(plan)
         if not self._node.meta.state.features.window_waits:
             raise semantic_error("the property 'wait' needs this release on all nodes: finish the upgrade first")
 
@@ -233,10 +233,24 @@ class AlertStatements:
             until = time_text(end - end % from_ms(1_000, context.precision), context.precision)
             return Completion(f"Muted {devices} until {until}.")
         if isinstance(statement, st.RetireDevices):
-            retirement = Exemption(tests, context.now, INT64_MAX, True)
+            retirement = Exemption(tests, await self._judged_until(alert, context.now), INT64_MAX, True)
             await self._change(changes.ExemptDevices(alert.database, alert.id, retirement, keeps_mutes))
             return Completion(f"Retired {devices}.")
         raise UnhandledStatement(type(statement).__name__)
+
+    async def _judged_until(self, alert: Table, now: int) -> int:
+        """Return the time that an alert has reached if it is current. On a view, the later windows do not count yet."""
+        source = self._node.meta.state.tables.source_of(alert)
+        if source is None or alert.alert is None or (wait_ms := alert.alert.wait_ms_on(source)) is None:
+            return now
+        await self._services.load("clock")
+        from iotdb_cluster.coordinator.alerts.clock import current_windows_end
+
+        try:
+            end = await current_windows_end(self._node, source, wait_ms, now)
+        except RefreshStopped:  # the alert is stopped too, and reaches this time after the repair
+            return now
+        return now if end is None else end
 
     async def _change(self, change: changes.AlertStateChange) -> None:
         deadline = self._node.write_deadline()
@@ -263,6 +277,11 @@ class AlertStatements:
                 f"no device has these tags, which are case-sensitive: see SHOW DEVICES FROM {source.sql_name}"
             )
         return count_of(count, "devices")
+
+
+def _check_windows(plan: AlertPlan) -> None:
+    if plan.is_silence or not plan.source.has_windows:
+        raise semantic_error("the property 'wait' applies only to a materialized view, and not to SILENT: remove it")
 
 
 def _columns(plan: AlertPlan) -> tuple[TableColumn, ...]:

@@ -13,6 +13,7 @@ from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules, Readings, S
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.readings import READ_BYTES_MAX, EvaluatedRows, ReadingSource
+from iotdb_cluster.coordinator.alerts.retirements import RetiredDevices
 from iotdb_cluster.runtime.world import Pool, Workers
 from iotdb_cluster.tables.catalog import Exemption
 
@@ -36,6 +37,7 @@ class Evaluation:
     last: int
     short_time: int
     retirements: Sequence[Exemption] = ()
+    has_expired_rows: bool = False
 
 
 class Change(NamedTuple):
@@ -94,9 +96,10 @@ class Sweep:
         self._later = later
         self._state = no_spans()  # the open spans
         self._ended: list[Spans] = []
-        self._retired: list[tuple[BoolArray, Exemption]] = []
+        self._retired = RetiredDevices((), group)
+        self._has_removals = np.full(len(group), change.has_removals)
         # Whether a field's last value may be another than before the change, although its next rows are the same.
-        self._carries_change = np.full(len(group), change.has_removals and evaluation.source.carries_values)
+        self._carries_change = self._has_removals & evaluation.source.carries_values
 
     async def _work(self, function: Callable[..., None], *arguments: object) -> None:
         await self._evaluation.workers.run(function, *arguments, pool=Pool.LONG)
@@ -162,44 +165,43 @@ class Sweep:
         return flags
 
     def _find_retired(self) -> None:
-        for retirement in self._evaluation.retirements:
-            if (devices := self._group.matching(retirement.devices)) is not None:
-                self._retired.append((devices, retirement))
+        self._retired = RetiredDevices(self._evaluation.retirements, self._group)
 
     async def _reads(self, is_wanted: BoolArray, low: int, high: int) -> AsyncIterator[tuple[int, int]]:
         """Advance some devices through a time range in parts that fit in memory. Yield each one's end and size."""
-        length = high + 1 - low
+        source, length = self._evaluation.source, high + 1 - low
         small_reads = 0
         while low <= high and is_wanted.any():
             last = min(high, low + length - 1)
-            if (rows := await self._evaluation.source.read(self._group, is_wanted, low, last)) is None:
+            if (rows := await source.read(self._group, is_wanted, low, last)) is None:
                 length = max(1, (last + 1 - low) // SHRINKING)
                 small_reads = 0
                 continue
-            await self._work(self._advance, rows, is_wanted, low, last)
+            visible = min(last, source.hidden_from - 1)
+            lasting = self._known if self._evaluation.has_expired_rows and not self.change.has_removals else no_spans()
+            resumptions = await self._retired.resumptions(source, is_wanted, low, visible, lasting)
+            # A retirement waits for the hidden windows before it, because one of them can end a span earlier.
+            await self._work(self._advance, rows, resumptions, is_wanted, low, min(last, source.hidden_from))
             yield last, len(rows.readings.times)
             low = last + 1
             small_reads += len(rows.readings.times) * ROOM_BYTES_PER_ROW <= READ_BYTES_MAX
             if small_reads >= SHRINKING:
                 length *= SHRINKING
 
-    def _advance(self, rows: EvaluatedRows, is_wanted: BoolArray, low: int, high: int) -> None:
-        spans = self._rules.advance(self._state, self._without_retired(rows.readings, is_wanted, low, high))
+    def _advance(
+        self, rows: EvaluatedRows, resumptions: Sequence[Readings], is_wanted: BoolArray, low: int, high: int
+    ) -> None:
+        readings = self._retired.applied(rows.readings, resumptions, is_wanted, low, high)
+        spans = self._rules.advance(self._state, readings)
         self._state = spans[spans["end"] == OPEN]
         self._ended.append(spans[spans["end"] != OPEN])
         change = self.change
         if self._evaluation.source.carries_values and high >= change.low:
-            is_changed = (rows.value_times <= change.high) & (change.has_removals | (rows.value_times >= change.low))
+            if low <= change.high:  # a NaN may have replaced a value
+                self._has_removals[rows.nan_positions] = self._carries_change[rows.nan_positions] = True
+            times, has_removals = rows.value_times, self._has_removals[rows.last_positions]
+            is_changed = (times <= change.high) & (has_removals | (times >= change.low))
             self._carries_change[rows.last_positions] = is_changed.any(axis=0)
-
-    def _without_retired(self, readings: Readings, is_wanted: BoolArray, low: int, high: int) -> Readings:
-        for is_retired, retirement in self._retired:
-            if retirement.start <= high and retirement.end > low:
-                times = readings.times
-                is_hidden = is_retired[readings.positions] & (times >= retirement.start) & (times < retirement.end)
-                positions = np.flatnonzero(is_retired & is_wanted)
-                readings = readings.take(~is_hidden).with_resets(positions, np.full(len(positions), retirement.start))
-        return readings
 
     def _settle_before_spans(
         self, may_settle: BoolArray, low: int, is_unsettled: BoolArray, replaced_until: Int64Array

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 from lark.lexer import Token
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.drop_behavior import DropBehavior
@@ -51,8 +51,10 @@ def _duration(text: str) -> int:
     return duration
 
 
-def _wait_ms(text: str) -> int | None:
-    if text == "none":
+def _wait_ms(properties: Properties) -> int | UnsetType | None:
+    if _WAIT not in properties:
+        return UNSET
+    if (text := properties[_WAIT].strip("'")) == "none":
         return None
     if not is_duration(text) or (wait_ms := duration_of(text, "ms").total) > WAIT_DAYS_MAX * DAY_MS:
         raise semantic_error(
@@ -120,11 +122,18 @@ class AlertRules:
         properties: Properties,
     ) -> st.CreateAlert:
         ttl_ms, zone = view_properties(properties, _WAIT)
-        wait_ms = _wait_ms(properties[_WAIT].strip("'")) if _WAIT in properties else UNSET
+        wait_ms = _wait_ms(properties)
         return st.CreateAlert(table, definition, receivers, ttl_ms, zone, comment, if_not_exists, replace, wait_ms)
 
-    def preview_alert(self, definition: st.AlertDefinition, since: int | str | None = None) -> st.PreviewAlert:
-        return st.PreviewAlert(definition, date_time(since, SOURCE.get().context) if isinstance(since, str) else since)
+    def alert_since(self, since: int | str | None = None) -> int | None:
+        return date_time(since, SOURCE.get().context) if isinstance(since, str) else since
+
+    def preview_alert(
+        self, definition: st.AlertDefinition, since: int | None, properties: Properties
+    ) -> st.PreviewAlert:
+        if "ttl" in properties:
+            raise semantic_error("a preview stores nothing, so it has no TTL: use SINCE to limit its time")
+        return st.PreviewAlert(definition, since, view_properties(properties, _WAIT)[1], _wait_ms(properties))
 
     def alert_devices(self, condition: Condition | None = None) -> st.TagValues:
         tests = [] if condition is None else list(_tag_tests(condition))

@@ -71,7 +71,8 @@ _FORMS = {
         "Write CREATE ALERT name ON table WHEN temp > 5 AND site = 'north' [FOR 5m] [UNTIL temp < 4] "
         "[NOTIFY receiver], in this order; see docs/alert-reference.md"
     ),
-    r"preview\s+alert": "Write PREVIEW ALERT ON table WHEN temp > 5 [FOR 5m] [UNTIL temp < 4] [SINCE now() - 30d]",
+    r"preview\s+alert": "Write PREVIEW ALERT ON table WHEN temp > 5 [FOR 5m] [UNTIL temp < 4] [SINCE now() - 30d] "
+    "[WITH (...)]",
     r"alter\s+alert": (
         "Write ALTER ALERT name MUTE FOR 2h, RETIRE or RESUME, with WHERE tag = 'value' for some devices. "
         "To change its condition or receivers, run CREATE OR REPLACE ALERT"

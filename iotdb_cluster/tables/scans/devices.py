@@ -161,7 +161,8 @@ def table_devices(
     # The query searches the list itself for so many values, which costs less than finding the devices with rows.
     has_long_choice = any(len(values) > SEARCHED_VALUES_MAX for values in wanted.tags.values())
     prefers_cached = has_long_choice or wanted.prefers_cached
-    page = yield replace(listing, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=prefers_cached)
+    counted_from = 0 if wanted.needs_idle else SEARCHED_DEVICES_MIN
+    page = yield replace(listing, counted_from=counted_from, prefers_cached=prefers_cached)
     if page.unlisted_count and not listing.tags and not has_long_choice and wanted.short_form is not ListForm.COMPLETE:
         if wanted.short_form is ListForm.SAMPLE:
             pages.add((yield ListTableDevices(table.storage_path, prefixes, is_sample=True)))

@@ -39,7 +39,7 @@ class DeviceFilter:
     """The devices that a scan needs: those with rows in [low, high] and these `tags` values, with only `columns`.
 
     A list that would be long may have the `short_form` instead. A reader that `prefers_cached` takes a cached list
-    of all devices in place of a search for those with rows.
+    of all devices in place of a search for those with rows. One that `needs_idle` also gets the devices without rows.
     """
 
     tags: Mapping[str, Collection[str]]
@@ -48,6 +48,7 @@ class DeviceFilter:
     high: int = INT64_MAX
     short_form: ListForm = ListForm.COMPLETE
     prefers_cached: bool = False
+    needs_idle: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)

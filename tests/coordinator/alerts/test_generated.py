@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import random
+from operator import itemgetter
 from typing import Any
 
 import pytest
@@ -25,6 +26,12 @@ TTL_MS = 14 * MINUTE
 
 def number(text: str | None) -> float | None:
     return float(text) if text is not None and text.isdigit() else None
+
+
+def excesses(row: Any) -> list[tuple[float, float]]:
+    """Return how far each part of `temp > 6 OR load > 7` that holds is beyond its limit, and its value."""
+    limits = {"temp": 6, "load": 7}
+    return [(row[name] - limit, row[name]) for name, limit in limits.items() if (row[name] or 0) > limit]
 
 
 def alert_forms(delay_ms: int) -> list[ModelAlert]:
@@ -96,6 +103,23 @@ def alert_forms(delay_ms: int) -> list[ModelAlert]:
             lambda row: row["door"],
             temp,
             lambda row: row["temp"] - row["load"],
+        ),
+        ModelAlert(
+            f"temp > 6 OR load > 7{lasting}",
+            ["temp", "load"],
+            delay_ms,
+            lambda row: bool(excesses(row)),
+            value=lambda row: max(excesses(row), key=itemgetter(0))[1],
+            margin=lambda row: max(excesses(row))[0],
+        ),
+        ModelAlert(
+            f"isnan(temp) OR temp > 7 AND temp < 9{lasting}",
+            ["temp"],
+            delay_ms,
+            lambda row: math.isnan(row["temp"]) or 7 < row["temp"] < 9,
+            value=temp,
+            margin=temp,
+            nan_tested=["temp"],
         ),
     ]
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from tests.coordinator.alerts.harness import DAY, HOOK, MINUTE, SECOND, AlertTrial
+from tests.coordinator.alerts.harness import DAY, HOOK, HOUR, MINUTE, SECOND, AlertTrial
+from tests.support.alert_model import RULES
 from tests.support.simulated_sessions import SqlSession
 
 
@@ -97,6 +99,144 @@ def test_only_unwatched_devices_count(trial: AlertTrial, condition: str, count: 
     assert unjudged(trial.sql)[0] == count
 
 
+@pytest.mark.parametrize(
+    ("definition", "count", "reason"),
+    [
+        (
+            "load > 5 UNTIL load < max_temp",
+            2,
+            "max_temp is missing or not a number for 1 device (such as site east, unit bare); "
+            "load has no value for 1 device (such as site east, unit gate)",
+        ),
+        ("load > 5 AND site = 'north' UNTIL load < max_temp", 0, None),
+        ("load > max_temp AND max_temp IS NOT NULL UNTIL load < max_temp - 1", 0, None),
+        ("load > 5 AND load IS NOT NULL", 0, None),
+        ("load > 5 AND site = 'north' UNTIL door", 1, "door has no value for 1 device (such as site north, unit full)"),
+        ("load > 5 OR temp > 5", 1, "load has no value for 1 device (such as site east, unit gate)"),
+        ("load > 5 AND hour(time) = 13", 1, "load has no value for 1 device (such as site east, unit gate)"),
+        ("SILENT(load) FOR 1h", 2, "load has no value for 2 devices (such as site east, unit gate)"),
+        ("SILENT() FOR 1h", 1, "no row has arrived for 1 device (such as site south, unit planned)"),
+        ("SILENT(load) AND site = 'north' FOR 1h", 0, None),
+    ],
+)
+def test_a_device_that_could_not_begin_or_end_an_episode_counts(
+    trial: AlertTrial, definition: str, count: int, reason: str | None
+) -> None:
+    trial.sql(
+        "INSERT INTO rooms (time, site, unit, max_temp, load, door) VALUES (now(), 'north', 'full', '3', 4, NULL), "
+        "(now(), 'east', 'bare', NULL, 1, true), (now(), 'east', 'gate', NULL, NULL, true)"
+    )
+    trial.sql("INSERT INTO rooms (time, site, unit, door) VALUES (1, 'south', 'planned', true)")
+    trial.sql("DELETE FROM rooms WHERE site = 'south'")
+    trial.sql(f"CREATE ALERT watch ON rooms WHEN {definition}")
+    assert unjudged(trial.sql) == (count, reason)
+
+
+def write_rows(trial: AlertTrial, columns: str, *rows: str) -> None:
+    """Insert one row per minute from the epoch on. NaN stands for itself."""
+    values = ", ".join(f"({minute * MINUTE}, 'a', {row})" for minute, row in enumerate(rows))
+    trial.sql(f"INSERT INTO rooms (time, unit, {columns}) VALUES {values.replace('NaN', "CAST('NaN' AS DOUBLE)")}")
+
+
+@pytest.mark.parametrize(
+    ("definition", "expected"),
+    [
+        ("load > 5 OR temp > 90 FOR 2m", [(4, 7), (8, None)]),
+        ("load > 5 AND temp < 60", [(2, 3), (4, 7)]),
+        ("temp NOT BETWEEN 0 AND 90", [(8, None)]),
+        ("isnan(temp) AND load < 5", [(1, 2), (3, 4), (7, 8), (9, None)]),
+    ],
+)
+def test_nan_in_one_field_does_not_hide_the_others(
+    trial: AlertTrial, definition: str, expected: list[tuple[int, int | None]]
+) -> None:
+    loads = ["NULL, 6", "NULL, 2", "NaN, 20", "NULL, 20", "NULL, 20", "NULL, 2"]
+    write_rows(trial, "temp, load", "50, 1", "NaN, NULL", *loads, "95, NULL", "NaN, 1", "NULL, 1")
+    trial.sql(f"CREATE ALERT both ON rooms WHEN {definition}")
+    assert episodes(trial, "both", "time, end_time") == [
+        (start * MINUTE, end and end * MINUTE) for start, end in expected
+    ]
+
+
+def test_a_value_that_nan_replaces_no_longer_lasts(trial: AlertTrial) -> None:
+    write_rows(trial, "temp, load", "1, 1", "95, 1", *["NULL, 1"] * 60, "NaN, 1", "2, 1")
+    trial.sql("CREATE ALERT both ON rooms WHEN temp > 90 AND load > 5")
+    trial.sql(f"INSERT INTO rooms (time, unit, load) VALUES ({62 * MINUTE + 1}, 'a', 9)")
+    assert episodes(trial, "both") == [("a", 62 * MINUTE + 1, 63 * MINUTE)]
+    write_rows(trial, "temp, load", "1, 1", "NaN, 1")
+    assert episodes(trial, "both") == []
+
+
+@pytest.mark.parametrize(
+    ("condition", "worst"),
+    [
+        ("temp > 50 OR load > 5", 9),
+        ("temp > 50 OR door", None),
+        ("temp > 50 OR load = 7", 7),
+        ("NOT (temp <= 50 AND load <= 5)", 9),
+        ("(temp > 2 AND NOT door) OR load > 6", 9),
+        ("door AND (temp < -5 OR temp > 3)", 40),
+        ("load > 5 AND load < 100", 9),
+        ("mode = 'off' OR door", "true"),
+    ],
+)
+def test_the_worst_value_is_one_that_meets_the_condition(trial: AlertTrial, condition: str, worst: object) -> None:
+    write_rows(trial, "temp, load, door, mode", "4, 7, true, 'on'", "40, 9, true, 'on'", "5, 8, true, 'on'")
+    trial.sql(f"CREATE ALERT bad ON rooms WHEN {condition}")
+    assert episodes(trial, "bad", "time, worst") == [(0, worst)]
+
+
+@pytest.mark.parametrize("definition", ["SILENT(temp) FOR 20s", "temp > 5 FOR 20s"])
+def test_resume_watches_a_device_that_sends_nothing(trial: AlertTrial, definition: str) -> None:
+    trial.write("dead", (HOUR, 9))
+    trial.sql(f"CREATE ALERT watch ON rooms WHEN {definition} NOTIFY hook")
+    trial.until_told(("dead", "open"))
+    trial.sql("ALTER ALERT watch RETIRE WHERE unit = 'dead'")
+    trial.until_told(("dead", "open"), ("dead", "ended"))
+    before = trial.now
+    trial.sql("ALTER ALERT watch RESUME WHERE unit = 'dead'")
+    after = trial.now
+    trial.until_told(("dead", "open"), ("dead", "ended"), ("dead", "open"), within_ms=MINUTE)
+    _, (_, start, end) = episodes(trial, "watch")
+    assert (before <= start <= after, end) == (True, None)
+    trial.sql(f"DELETE FROM rooms WHERE time < {before - 30 * MINUTE}")
+    assert episodes(trial, "watch") == []
+
+
+@pytest.mark.slow
+def test_the_episode_of_a_resumed_device_outlives_its_readings(trial: AlertTrial) -> None:
+    trial.sql(f"ALTER TABLE rooms SET PROPERTIES TTL={HOUR}")
+    trial.write("dead", (55 * MINUTE, 9))
+    trial.sql("CREATE ALERT quiet ON rooms WHEN SILENT(temp) FOR 20s")
+    trial.sql("ALTER ALERT quiet RETIRE WHERE unit = 'dead'")
+    trial.sql("ALTER ALERT quiet RESUME WHERE unit = 'dead'")
+    trial.wait(6 * MINUTE)
+    found = episodes(trial, "quiet")
+    assert [end is None for *_, end in found] == [False, True]
+    trial.restart_all()
+    assert (episodes(trial, "quiet"), unjudged(trial.sql)) == (found, (0, None))
+
+
+@pytest.mark.slow
+def test_retire_on_a_view_ends_an_episode_with_the_last_window_that_counts(trial: AlertTrial) -> None:
+    sql, window = trial.sql, 5 * MINUTE
+    trial.wait(window - trial.now % window + 2 * MINUTE)
+    start = trial.now // window * window
+    rows = [(start - window, "recovers", 1), (start, "recovers", 99), (start, "fails", 1)]
+    sql(f"INSERT INTO rooms (time, unit, load) VALUES {', '.join(map(str, rows))}")
+    sql(
+        "CREATE MATERIALIZED VIEW output AS "
+        "SELECT date_bin(5m, time) AS time, unit, sum(load) AS parts FROM rooms GROUP BY 1, 2"
+    )
+    sql("CREATE ALERT low ON output WHEN parts < 50 NOTIFY hook")
+    trial.until_told(("recovers", "open"))
+    sql("ALTER ALERT low RETIRE WHERE unit IN ('recovers', 'fails')")
+    trial.until_told(("recovers", "open"), ("recovers", "ended"))
+    told_end = datetime.fromisoformat(trial.messenger.episodes(HOOK)[-1]["end"]).timestamp() * 1000
+    trial.wait(window)
+    assert (episodes(trial, "low"), told_end, len(trial.told())) == ([("recovers", start - window, start)], start, 2)
+
+
 @pytest.mark.slow
 def test_receivers_hear_once_of_devices_that_cannot_be_judged(trial: AlertTrial) -> None:
     sql = trial.sql
@@ -114,19 +254,19 @@ def test_receivers_hear_once_of_devices_that_cannot_be_judged(trial: AlertTrial)
         "max_temp is missing or not a number for 2 devices (such as site east, unit bare); "
         "temp is NaN for 1 device (such as site east, unit broken)"
     )
-    assert unjudged(sql) == (4, reason)
+    assert unjudged(sql) == (5, reason)
     trial.poll(lambda: trial.messenger.bodies(HOOK, "unjudged"), 2 * MINUTE)
     trial.wait(5 * SECOND)  # until the delivery is recorded
     trial.restart_all()
     trial.wait(3 * MINUTE)
     (message,) = trial.messenger.bodies(HOOK, "unjudged")
-    assert (message["alert"], message["devices"], message["reason"]) == ("plant.warm", 4, reason)
+    assert (message["alert"], message["devices"], message["reason"]) == ("plant.warm", 5, reason)
 
     sql("CREATE USER anna 'Secret-12345678'")
     sql("GRANT SELECT ON plant.warm WHERE site = 'north' TO USER anna")
     assert unjudged(SqlSession(trial, user="anna")) == (None, None)
     sql("UPDATE rooms SET max_temp = '30' WHERE unit IN ('comma', 'bare')")
-    sql("ALTER ALERT warm RETIRE WHERE unit = 'broken'")
+    sql("ALTER ALERT warm RETIRE WHERE unit IN ('broken', 'gate')")
     trial.write("text", (0, 5), site="east")
     trial.wait(MINUTE)
     assert unjudged(sql) == (0, None)
@@ -155,6 +295,7 @@ def test_a_window_counts_once_it_is_complete(trial: AlertTrial) -> None:
     assert sql("SHOW CREATE ALERT patient")[0][1].endswith(", wait=10m)")
     assert episodes(trial, "budget") == [("a", start, None), ("b", start, None)]
     assert episodes(trial, "low") == sql("PREVIEW ALERT ON output WHEN parts < 50") == []
+    assert len(sql("PREVIEW ALERT ON output WHEN parts < 50 SINCE now() - 1d WITH (wait=NONE)")) == 2
 
     trial.wait(window + 20 * SECOND)
     assert episodes(trial, "low") == []
@@ -162,7 +303,7 @@ def test_a_window_counts_once_it_is_complete(trial: AlertTrial) -> None:
     produce(start + window, "b", 1)
     trial.until_told(("b", "open"), within_ms=2 * MINUTE)
     assert episodes(trial, "low", "unit, time, end_time, worst") == [("b", start, None, 20)]
-    assert episodes(trial, "patient") == []
+    assert episodes(trial, "patient") == sql("PREVIEW ALERT ON output WHEN parts < 50 WITH (wait=10m)") == []
     sql("ALTER ALERT low RETIRE WHERE unit = 'b'")
     trial.until_told(("b", "open"), ("b", "ended"))
 
@@ -229,6 +370,8 @@ def test_a_silence_counts_only_within_its_hours(trial: AlertTrial) -> None:
     trial.sql(f"CREATE ALERT off ON rooms WHEN {condition} NOTIFY hook WITH (time_zone='Asia/Kathmandu')")
     assert episodes(trial, "off") == [("asleep", at(3, 18), None), ("tripped", at(2, 11), at(1, 6))]
     trial.until_told(("asleep", "open"))
+    previewed = trial.sql(f"PREVIEW ALERT ON rooms WHEN {condition} WITH (time_zone='Asia/Kathmandu')")
+    assert [(unit, start, end) for start, _, unit, end, _ in previewed] == episodes(trial, "off")
     assert len(trial.sql("PREVIEW ALERT ON rooms WHEN SILENT(temp) AND extract(DOW FROM time) > 9 FOR 30m")) == 0
 
 
@@ -246,3 +389,18 @@ def test_a_silence_counts_only_within_its_hours(trial: AlertTrial) -> None:
 def test_a_definition_that_would_mislead_is_refused(trial: AlertTrial, definition: str, advice: str) -> None:
     with pytest.raises(CallerError, match=advice):
         trial.sql(f"CREATE ALERT wrong ON rooms WHEN {definition}")
+
+
+@pytest.mark.parametrize(("properties", "advice"), [("wait=5m", "materialized view"), ("TTL=5", "use SINCE")])
+def test_a_preview_refuses_a_property_without_effect(trial: AlertTrial, properties: str, advice: str) -> None:
+    with pytest.raises(CallerError, match=advice):
+        trial.sql(f"PREVIEW ALERT ON rooms WHEN temp > 1 WITH ({properties})")
+
+
+def test_the_model_follows_the_manual() -> None:
+    manual = " ".join(
+        " ".join(
+            (Path(__file__).parents[3] / "docs" / name).read_text() for name in ("alerts.md", "alert-reference.md")
+        ).split()
+    )
+    assert [rule for rule in RULES if rule not in manual] == []
