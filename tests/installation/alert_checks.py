@@ -7,6 +7,7 @@ from fractions import Fraction
 from math import inf
 
 from iotdb_cluster.alerts.pacing import LATE_BURST
+from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.meta import MetaState
 from tests.installation.alerts import RECEIVER, AlertModel, Clock, Episode, Retirement
 from tests.installation.definition_checks import expect_listed
@@ -85,6 +86,26 @@ async def check_episodes(installation: Installation, database: str, defined: Def
                 details = f"{database}.{name} ({alert.form.text}) has {extra} and lacks {missing}"
                 raise Violation(f"{user} gets wrong episodes from an alert", details)
         alert.earlier_episodes, alert.episodes = alert.episodes, results["root"]
+        retired = [each.unit for each in retirements if each.end > installation.now_ms() + HOUR_MS]
+        unjudged = alert.unjudged_units(rows, labels, retired)
+        installation.counts["unjudged_devices"] += len(unjudged)
+        if installation.edge.cluster.machines:  # real processes count only every 30 s
+            await _check_unjudged(installation, database, name, unjudged, is_exact=alert.form.value is not None)
+
+
+async def _check_unjudged(
+    installation: Installation, database: str, name: str, units: set[str], *, is_exact: bool
+) -> None:
+    """Check the count of an alert. A device without rows counts for a silence only while the table has it."""
+
+    async def attempt() -> None:
+        await installation.edge.execute(f"REFRESH ALERT {database}.{name}")
+        listing = await installation.edge.records(f"SHOW ALERTS FROM {database}")
+        (row,) = (row for row in listing if row["table_name"] == name)
+        if not len(units) * is_exact <= row["unjudged_devices"] <= len(units):
+            raise RequestFailed(f"{name} cannot judge {sorted(units)}, but says: {row['unjudged_reason']}")
+
+    await retry("the count of devices that cannot be judged", attempt)
 
 
 def _check_support(installation: Installation, name: str) -> None:
@@ -104,6 +125,19 @@ def _check_support(installation: Installation, name: str) -> None:
         evidence = ever if notice.episode.start < cutoff_before(installation.defined.oldest_hour) else recent
         if objection := evidence.objection(notice.episode, now_ms, seen_until):
             raise Violation("the receiver is told of an invented episode", f"{name}: {notice}: {objection}")
+    if not any(steps_ms) and not any(period.has_restore for period in periods):
+        _check_mutes(installation, name, len(told.notices) - len(notices))
+
+
+def _check_mutes(installation: Installation, name: str, first: int) -> None:
+    """Check that no episode within a mute was told, unless an earlier form of it had been."""
+    notices = installation.inbox.told[f"cold.{name}"].notices
+    firsts = {notice.id: position for position, notice in reversed(list(enumerate(notices)))}
+    for mute in retirements_of(installation, "cold", name, mutes=True):
+        for notice in (notices[position] for position in firsts.values() if position >= first):
+            unit, start, end, _ = notice.episode
+            if unit == mute.unit and notice.state == "ended" and mute.start < start and end + 1 < mute.end:
+                raise Violation("the receiver is told of a muted episode", f"{name}: {notice} lies within {mute}")
 
 
 def _untold(installation: Installation, name: str, news: Sequence[tuple[Episode, float, float]]) -> list[Episode]:

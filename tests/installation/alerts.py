@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.installation.model import FIELDS, Row
+from tests.installation.model import DOORS, FIELDS, TEMPS, Row
 from tests.support.alert_model import ModelAlert
 
 RECEIVER = "night_shift"
@@ -64,6 +64,11 @@ def draw_value_form(rng: Random, column: str) -> ModelAlert:
                     when=lambda row: row["door"] == "open",
                     until=lambda row: row["door"] == "shut",
                 ),
+                form(
+                    "CAST(CASE {door} WHEN 'open' THEN '1' WHEN 'shut' THEN '0' ELSE {door} END AS INT32) = 1",
+                    when=lambda row: row["door"] == "open",
+                    fails=lambda row: row["door"] not in ("open", "shut"),
+                ),
             )
         )
     warmth = itemgetter("temp")
@@ -87,6 +92,12 @@ def draw_value_form(rng: Random, column: str) -> ModelAlert:
                 when=lambda row: row["temp"] > limit and row["model"] is None,
                 margin=warmth,
             ),
+            form(
+                f"{{temp}} * CAST(CASE WHEN {{temp}} % 4 = 0 THEN 'n/a' ELSE '1' END AS INT32) > {limit}",
+                when=lambda row: row["temp"] > limit,
+                margin=warmth,
+                fails=lambda row: row["temp"] % 4 == 0,
+            ),
         )
     )
 
@@ -102,7 +113,8 @@ def draw_silence_form(rng: Random) -> ModelAlert:
 
 
 def is_reading(form: ModelAlert, row: Reading) -> bool:
-    return all(row[name] is not None for name in form.fields)
+    """Return whether a row counts. One for which the condition fails is ignored."""
+    return form.is_reading(row) and not form.fails(row)
 
 
 def clears(form: ModelAlert, reading: Reading) -> bool:
@@ -142,10 +154,34 @@ class AlertModel:
             if episode := continued.get(unit):
                 end = self._end_of_continued(own, labels[unit], retired)
                 episodes.add(episode._replace(end=end))
-                own = {time: row for time, row in own.items() if end is not None and time >= end}
+                own = {} if end is None else self._rows_from(own, end)
             found = self.form.episodes(own, labels[unit], clock.now_ms, retired, clock.outages)
             episodes.update(Episode(unit, *each) for each in found)
         return episodes
+
+    def _rows_from(self, rows: Mapping[int, Reading], time: int) -> dict[int, Reading]:
+        """Return the rows from a time on. If a retirement begins then, it hides the value that its end will need."""
+        later = {own: row for own, row in rows.items() if own >= time}
+        if readings := [own for own, row in rows.items() if own <= time and self.form.is_reading(row)]:
+            later[time] = rows[max(readings)]
+        return later
+
+    def unjudged_units(self, rows: Iterable[Row], labels: Mapping[str, Reading], retired: Collection[str]) -> set[str]:
+        """Return the devices whose last reading fails, or that have none. An alert on values needs a row."""
+        form = self.form
+        latest: dict[str, Reading | None] = {}
+        for row in sorted(rows, key=attrgetter("time")):
+            latest[row.unit] = row._asdict() if form.is_reading(row._asdict()) else latest.get(row.unit)
+
+        if form.value is None:
+            return {unit for unit in labels if not latest.get(unit) and form.when(labels[unit])} - set(retired)
+
+        def is_watched(unit: str) -> bool:
+            (column,) = form.fields
+            return any(form.when({**labels[unit], column: value}) for value in (TEMPS if column == "temp" else DOORS))
+
+        unjudged = {unit for unit, reading in latest.items() if (form.fails(reading) if reading else is_watched(unit))}
+        return unjudged - set(retired)
 
     def _end_of_continued(
         self, rows: Mapping[int, Reading], labels: Reading, retired: Sequence[tuple[int, int]]

@@ -33,6 +33,7 @@ OVERDUE_MS = 4_000
 DAMAGE = re.compile(r"corrupt|damage|repaired|replicas differ|salvaged")
 REJECTIONS = re.compile(r"rejected|refused|failed login")
 KEPT_ROWS = re.compile(r"keeps|kept|edge lacks")
+UNJUDGED = re.compile("alerts cannot judge some devices")
 EVICTIONS = re.compile(r"can no longer be undone, because .*space")
 TEST_MACHINE = re.compile(r"is still 'root'|synced write|open file limit|memory are avail")
 
@@ -115,6 +116,8 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
         justified.append(KEPT_ROWS)
     if installation.counts["shortages"]:
         justified.append(EVICTIONS)
+    if installation.counts["unjudged_devices"]:
+        justified.append(UNJUDGED)
 
     def is_damaged(address: str) -> bool:
         node = installation.damaged_node

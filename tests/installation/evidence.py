@@ -14,7 +14,7 @@ from tests.installation.model import States
 from tests.support.alert_model import ModelAlert
 
 MODELS = (None, "any")  # the conditions only test whether a device has this attribute
-_TIME = attrgetter("time")
+_TIME, _VALUES = attrgetter("time"), attrgetter("values")
 
 
 class _Point(NamedTuple):
@@ -46,6 +46,10 @@ class Evidence:
             self._points[unit].append(_Point(time, may_breach, any(clearing), must_clear, must_interrupt, values))
         for each in retirements:
             self._points[each.unit].append(_Point(floor(each.start), False, True, False, False, set()))
+        for each in retirements:  # its end is a reading with the latest values
+            earlier = [point for point in self._points[each.unit] if point.time <= each.end]
+            may_breach, values = any(point.may_breach for point in earlier), set().union(*map(_VALUES, earlier))
+            self._points[each.unit].append(_Point(floor(each.end), may_breach, False, False, False, values))
         for points in self._points.values():
             points.sort(key=_TIME)
 

@@ -23,7 +23,7 @@ from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved, NotAMember
 from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.coordinator.alerts import channel
+from iotdb_cluster.coordinator.alerts import channel, unjudged
 from iotdb_cluster.runtime import job_activity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.server.http.listener import WebPort
@@ -51,6 +51,7 @@ CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
 ABANDONED_BACKUP_MS = 60_000  # until the files that a crashed backup has pinned are released
+UNJUDGED_GAP_MS = 4_000  # each check waits for that count too
 MESSAGE_GAP_MS = 1_000  # each check waits for the messages of alerts
 MESSAGE_DELAYS_MS = {"LATE_GAP_MS": 3_000, "STEADY_MS": 12_000, "SUMMARY_GAPS_MS": (3_000, 6_000)}
 SAME_DAMAGE_MAX = 4  # failures of one transfer; the first should make the source verify its file
@@ -235,6 +236,7 @@ def simulate(plan: Plan) -> Outcome:
         patch.object(job_activity, "FORGET_MS", FORGET_FAILURES_MS),
         patch.object(capture, "COPY_IDLE_MS_MAX", ABANDONED_BACKUP_MS),
         patch.object(channel, "GAP_MS", MESSAGE_GAP_MS),
+        patch.object(unjudged, "GAP_MS_MIN", UNJUDGED_GAP_MS),
         patch.multiple(pacing, **MESSAGE_DELAYS_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,

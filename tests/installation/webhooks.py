@@ -8,8 +8,11 @@ from contextlib import AbstractContextManager, contextmanager
 from http import HTTPStatus
 from typing import Any, Protocol
 
+from iotdb_cluster.runtime.messengers import DeliveryError
 from tests.support.message_sinks import WebhookSink
 from tests.support.recorded_messages import RecordingMessenger
+
+FIRST_RECIPIENT, SECOND_RECIPIENT = "anna", "bert"
 
 
 class Webhook(Protocol):
@@ -23,15 +26,23 @@ class Webhook(Protocol):
 
 
 class SimulatedWebhook:
-    """Implements `Webhook` for the nodes that have its `messenger`."""
+    """Implements `Webhook` for the nodes that have its `messenger`. Its `bodies` are those of one recipient of two."""
 
-    url = "https://hooks.example/night-shift"
+    url = f"https://hooks.example/night-shift?to={FIRST_RECIPIENT},{SECOND_RECIPIENT}"
 
     def __init__(self) -> None:
         self.messenger = RecordingMessenger()
 
-    def bodies(self, first: int = 0) -> list[Any]:
-        return [json.loads(message.body) for message in self.messenger.messages[self.url][first:]]
+    def bodies(self, first: int = 0, recipient: str = FIRST_RECIPIENT) -> list[Any]:
+        return [json.loads(message.body) for message in self.messenger.messages[recipient][first:]]
+
+    @contextmanager
+    def refusing_second(self) -> Iterator[None]:
+        """Accept the messages of only the first recipient during a block."""
+        accepts = self.messenger.refuse
+        self.messenger.refuse = lambda name, _: DeliveryError("mailbox full") if name == SECOND_RECIPIENT else None
+        yield
+        self.messenger.refuse = accepts
 
     @contextmanager
     def failing(self, *, is_dead: bool) -> Iterator[None]:

@@ -54,7 +54,7 @@ class ModelAlert:
     """The clauses of an alert from WHEN on, and their meaning. Without a `value`, it is an alert on silence.
 
     `margin` says how bad a row is, and `value` is what is reported of the worst one. The conditions apply `isnan`
-    to the fields in `nan_tested`.
+    to the fields in `nan_tested`, and raise an error for a row that `fails`.
     """
 
     text: str
@@ -65,6 +65,7 @@ class ModelAlert:
     value: Callable[[Row], Any] | None = None
     margin: Callable[[Row], float] = lambda _: 0
     nan_tested: Collection[str] = ()
+    fails: Callable[[Row], bool] = lambda _: False
 
     def episodes(
         self,
@@ -113,10 +114,9 @@ class ModelAlert:
         episodes = []
         span: list[tuple[int, Row]] = []
         for time, row in readings:
-            try:
-                is_breach = row is not None and _holds(self.when, row)
-            except ZeroDivisionError:  # a reading for which the condition fails is ignored
+            if row is not None and self.fails(row):
                 continue
+            is_breach = row is not None and _holds(self.when, row)
             is_episode = bool(span) and time - span[0][0] >= self.delay_ms
             if is_breach or (is_episode and row is not None and not _holds(self.until, row)):
                 span.append((time, row))

@@ -373,7 +373,7 @@ class DerivedTableJobs:
             yield Finding.problem(what, "see last_error in SHOW ALERTS")
         if names := [item.table.full_name for item in alerts if item.unjudged]:
             what = f"alerts cannot judge some devices ({', '.join(names[:VIEWS_NAMED_MAX])})"
-            yield Finding.advice(what, "see unjudged_reason in SHOW ALERTS")
+            yield Finding.problem(what, "see unjudged_reason in SHOW ALERTS")
 
     def _stays_suspect(self, progress: RefreshProgress) -> bool:
         """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""

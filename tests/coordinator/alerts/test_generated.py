@@ -78,6 +78,7 @@ def alert_forms(delay_ms: int) -> list[ModelAlert]:
             lambda row: 100 // row["load"] > 20,
             value=lambda row: 100 // row["load"],
             margin=lambda row: 100 // row["load"],
+            fails=lambda row: row["load"] == 0,
         ),
         ModelAlert(f"SILENT(temp) FOR {silence_ms}ms", ["temp"], silence_ms),
         ModelAlert(f"SILENT() FOR {silence_ms}ms", [], silence_ms),

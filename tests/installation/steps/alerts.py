@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from random import Random
+from typing import Any
 
 from tests.installation.alert_checks import CLOCK_SLACK_MS, retirements_of
 from tests.installation.alerts import ON_SILENCE, RECEIVER, draw_silence_form, draw_value_form
@@ -13,8 +14,10 @@ from tests.installation.sessions import until
 from tests.installation.set_up import define_alert
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
+from tests.installation.webhooks import SECOND_RECIPIENT, SimulatedWebhook
 
 EXEMPTION_S_MAX = 6.0
+REFUSAL_S_MAX = 15.0
 
 
 @step(changes=Subject.ALERTS, needs=Subject.TABLE | Subject.TTL | Subject.COLUMNS, needs_upgrade=True)
@@ -47,6 +50,20 @@ async def exempt_devices(installation: Installation, rng: Random) -> None:
     await until("the end of a retirement", has_ended)
 
 
+async def _fail_one_recipient(webhook: SimulatedWebhook, rng: Random) -> None:
+    """Refuse one recipient for a while. The other must go on getting messages, and it must then get what it missed."""
+
+    def episode_ids(bodies: list[Any]) -> set[str]:
+        return {episode["id"] for body in bodies if body["type"] == "episodes" for episode in body["episodes"]}
+
+    earlier = len(webhook.bodies())
+    with webhook.refusing_second():
+        await until("a message to the other recipient", lambda: bool(webhook.bodies(earlier)))
+        await asyncio.sleep(rng.uniform(0, REFUSAL_S_MAX))
+    missed = episode_ids(webhook.bodies(earlier))
+    await until("the messages that were missed", lambda: missed <= episode_ids(webhook.bodies(0, SECOND_RECIPIENT)))
+
+
 @step(changes=Subject.ALERTS, needs=Subject.CLUSTER, needs_upgrade=True)
 async def fail_receiver(installation: Installation, rng: Random) -> None:
     """Pause the receiver, and let it fail. `doctor` must report both, and no event may be lost."""
@@ -68,4 +85,7 @@ async def fail_receiver(installation: Installation, rng: Random) -> None:
         return [row["State"] for row in await edge.records("SHOW RECEIVERS")] == ["READY"]
 
     await until("the recovery of the receiver", is_ready)
+    if isinstance(webhook, SimulatedWebhook):
+        await _fail_one_recipient(webhook, rng)
+        await until("the recovery of a recipient", is_ready)
     await edge.execute(f"ALTER RECEIVER {RECEIVER} SET (heartbeat=DEFAULT)")
