@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.backup.jobs import Job
+from tests.backup.full_copies import full_copy_of
 from tests.backup.scenario import Fleet
 from tests.support.simulated_backups import files_below, run_job
 
@@ -70,7 +71,10 @@ def test_the_jobs_of_a_repository_count_its_snapshots_and_objects(fleet: Fleet, 
 
 @pytest.mark.parametrize("source", ["directory", "repository"])
 def test_a_restore_checks_the_backup_and_counts_series_and_bytes(fleet: Fleet, phases: Phases, source: str) -> None:
-    assert not run_job(fleet, "backup", **{source: "/backup"})["failure"]
+    if source == "directory":
+        fleet.put_files(full_copy_of(fleet))
+    else:
+        assert not run_job(fleet, "backup", repository="/backup")["failure"]
     files = [data for _, data in files_below(fleet.disk(1), "/backup")]
     chunk_bytes = sum(len(data) for data in files if data.startswith(b"ITSCHUNK"))
     phases.clear()

@@ -12,6 +12,7 @@ from iotdb_cluster.backup.restore.data import DataRestore
 from iotdb_cluster.cli.client import admin_client
 from iotdb_cluster.cli.nodetool import backup
 from iotdb_cluster.common.limits import PATH_CHARS_MAX, PATH_NODES_MAX
+from tests.backup.full_copies import full_copy_of
 from tests.backup.scenario import REPOSITORY, Fleet, Plant
 from tests.support.simulated_backups import files_below, run_job
 
@@ -79,8 +80,8 @@ def test_wrong_names_and_locations_get_the_right_options() -> None:
         plant.job("backup")
         assert "use --database plant --table m" in plant.failure("restore", database="plant.m")
         assert "use --database plant --table m" in plant.failure("restore", database="plant", table="Plant.M")
-        run_job(plant, "backup", directory="/copy")
-        assert "without --repository" in run_job(plant, "restore", repository="/copy")["failure"]
+        plant.put_files(full_copy_of(plant))
+        assert "without --repository" in run_job(plant, "restore", repository="/backup")["failure"]
         assert "is not a directory: give" in run_job(plant, "restore", repository=f"{REPOSITORY}/format")["failure"]
 
 
@@ -89,12 +90,12 @@ def test_an_incomplete_copy_is_reported_with_a_file_of_the_selected_table() -> N
         plant.write([0])
         plant.sql("CREATE TABLE n (site TAG, v DOUBLE)")
         plant.sql("INSERT INTO n VALUES (1, 'a', 1)")
-        run_job(plant, "backup", directory="/copy")
-        for path in dict(files_below(plant.disk(1), "/copy")):
+        plant.put_files(full_copy_of(plant))
+        for path in dict(files_below(plant.disk(1), "/backup")):
             if "manifest" in path:
                 plant.disk(1).remove(path)
         for table in plant.state().tables.all_tables():
-            job = run_job(plant, "restore", directory="/copy", database="plant", table=table.name, new_database="c")
+            job = run_job(plant, "restore", directory="/backup", database="plant", table=table.name, new_database="c")
             assert f"/units/{plant.state().table_storage(table.storage_path).id}." in job["failure"]
 
 
