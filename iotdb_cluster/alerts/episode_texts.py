@@ -67,7 +67,7 @@ class EpisodeTexts:
         links = [self.chart_url(episode) for episode, _ in entries[:LISTED_MAX]]
         overview = page_url(self.console, "alerts")
         comment = [harmless(self.alert.comment, TEXT_CHARS_MAX)] if self.alert.comment else []
-        condition = f"Condition: {harmless(self.alert.condition, TEXT_CHARS_MAX)}"
+        condition = [f"Condition: {harmless(self.alert.condition, TEXT_CHARS_MAX)}"] if self.alert.condition else []
 
         def listing(count: int, *further_lines: str) -> str:
             rest = [f"And {len(entries) - count:,} more."] if len(entries) > count else []
@@ -78,8 +78,8 @@ class EpisodeTexts:
             paragraphs.append(f"And {len(entries) - LISTED_MAX:,} more: {overview}")
         link = links[0] if len(entries) == 1 else overview
         return [
-            "\n\n".join([*paragraphs, "\n".join([*comment, condition])]),
-            listing(LISTED_MAX, link, *comment, condition),
+            "\n\n".join([*paragraphs, "\n".join([*comment, *condition])]),
+            listing(LISTED_MAX, link, *comment, *condition),
             listing(LISTED_MAX, link, *comment),
             listing(LISTED_MAX, link),
             *(listing(count) for count in range(len(sentences), 0, -1)),
@@ -101,8 +101,9 @@ class EpisodeTexts:
     def sentence(self, episode: Episode) -> str:
         alert, place, start = self.alert, self._place(episode.tags), self._local(episode.start_ms)
         if episode.state is State.WITHDRAWN:
-            reason = "its readings have arrived" if alert.is_silence else "the readings or the limit have changed"
-            return f"{place}: the episode since {start} is withdrawn, because {reason} or the device was removed."
+            change = "its readings have arrived" if alert.is_silence else "the readings or the limit have changed"
+            reason = episode.reason or f"{change}, the alert was replaced or the device was removed"
+            return f"{place}: the episode since {start} is withdrawn, because {reason}."
         worst = "" if episode.worst is None else f", worst value {value_text(episode.worst)}"
         state = "silent" if alert.is_silence else "open" if episode.end_ms is None else "lasted"
         if episode.end_ms is None:
@@ -110,7 +111,8 @@ class EpisodeTexts:
             return f"{place}: {state} since {start} ({duration}){worst}."
         end, duration = self._local(episode.end_ms), rounded_duration(episode.end_ms - episode.start_ms)
         lateness = " It is over, and was found in readings that arrived late." * episode.is_late
-        return f"{place}: {state} from {start} to {end} ({duration}){worst}.{lateness}"
+        cause = f" It has ended because {episode.reason}." if episode.reason else ""
+        return f"{place}: {state} from {start} to {end} ({duration}){worst}.{cause}{lateness}"
 
     def chart_url(self, episode: Episode) -> str:
         if self.alert.chart is None:

@@ -1,45 +1,45 @@
-"""Remembers the episodes that a paging system has open, so that they keep their names, and end with their alert."""
+"""Derives the records of the incidents that a paging system has open, and the events that end them."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
-from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, Opening, State
+from msgspec import structs
 
-INCIDENTS_MAX = 20_000  # of one alert at one receiver
+from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State, latest_states
+from iotdb_cluster.common.receiver_records import Opening
+
+FAILURE = "failure"  # the key of the incident that an alert cannot run; the others have the ids of episodes
+
+type Incidents = Mapping[str, Opening]
 
 
-class OpenIncidents:
-    """The open episodes of one alert at one receiver, as far as this leader knows them."""
+def with_openings(incidents: Incidents, episodes: Sequence[Episode]) -> list[Episode]:
+    return [episode._replace(opening=incidents.get(episode.id)) for episode in episodes]
 
-    def __init__(self) -> None:
-        self._episodes: dict[str, Episode] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._episodes)
+def new_openings(incidents: Incidents, alert: AlertFacts, episodes: Iterable[Episode]) -> dict[str, Opening]:
+    """Return the incidents that a message about these episodes would add."""
+    return {
+        episode.id: Opening(alert.name, tuple(alert.tag_names), tuple(episode.tags), episode.start_ms)
+        for episode in episodes
+        if episode.state is State.OPEN and episode.id not in incidents
+    }
 
-    def with_openings(self, episodes: Sequence[Episode]) -> list[Episode]:
-        """Return episodes with what is known of their first messages."""
-        return [
-            episode if (known := self._episodes.get(episode.id)) is None else episode._replace(opening=known.opening)
-            for episode in episodes
-        ]
 
-    def record(self, alert: AlertFacts, episodes: Sequence[Episode], now_ms: int) -> None:
-        """Record that the receiver has got these episodes by a Unix time."""
-        for episode in episodes:
-            known = self._episodes.pop(episode.id, None)
-            if episode.state is State.OPEN and len(self._episodes) < INCIDENTS_MAX:
-                opening = known.opening if known else Opening(alert.name, None if episode.was_told else now_ms)
-                self._episodes[episode.id] = episode._replace(opening=opening)
+def changes_after(incidents: Incidents, sent: Sequence[Episode], now_ms: int) -> tuple[dict[str, Opening], list[str]]:
+    """Return the incidents that a message has confirmed at a Unix time, and the keys of those that it has ended."""
+    confirmed, ended = {}, []
+    for episode in latest_states(sent):
+        if (opening := incidents.get(episode.id)) is None:
+            continue
+        if episode.state is not State.OPEN:
+            ended.append(episode.id)
+        elif opening.sent_ms is None:
+            confirmed[episode.id] = structs.replace(opening, sent_ms=0 if episode.was_told else now_ms)
+    return confirmed, ended
 
-    def withdrawals(self, alert: AlertFacts) -> list[Episode]:
-        """Return the events that end all incidents. The alert may have gained tags since they began."""
-        return [
-            episode._replace(
-                state=State.WITHDRAWN,
-                was_told=True,
-                tags=[*episode.tags, *[None] * (len(alert.tag_names) - len(episode.tags))],
-            )
-            for episode in self._episodes.values()
-        ]
+
+def withdrawal(key: str, opening: Opening, reason: str) -> Episode:
+    """Return the event that ends an incident."""
+    return Episode(key, State.WITHDRAWN, opening.tags, opening.start_ms, None, None, False, True, reason=reason)

@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from iotdb_cluster.common.receiver_records import Opening
+
 QUOTED_CHARS_MAX = 60  # of a tag or a value in a text
 TEXT_CHARS_MAX = 400  # of a comment, a condition, an error or an alert's name
 # Chat services take these for mentions, links or formatting even in plain text, so they become their fullwidth forms.
@@ -25,17 +27,11 @@ class State(StrEnum):
     WITHDRAWN = "withdrawn"
 
 
-class Opening(NamedTuple):
-    """The name of its alert in the first message about an episode, and the Unix time of that message, if known."""
-
-    alert_name: str
-    sent_ms: int | None
-
-
 class Episode(NamedTuple):
     """An episode in a message. It `is_late` if it was found long after its end. It `was_told` as open before.
 
     Its event has a `number` and a Unix time `noted_ms`. Its device `flaps` if it keeps starting new episodes.
+    A `reason` says why it has ended or is withdrawn, if its readings are not the cause.
     """
 
     id: str
@@ -50,6 +46,7 @@ class Episode(NamedTuple):
     noted_ms: int = 0
     flaps: bool = False
     opening: Opening | None = None
+    reason: str = ""
 
     @property
     def is_found_late(self) -> bool:
@@ -78,6 +75,22 @@ class AlertFacts:
     @property
     def shown_name(self) -> str:
         return harmless(self.full_name, TEXT_CHARS_MAX)
+
+    def with_all_tags(self, episode: Episode) -> Episode:
+        """Return an episode with nulls for the tags that the alert has gained since it was read."""
+        return episode._replace(tags=[*episode.tags, *[None] * (len(self.tag_names) - len(episode.tags))])
+
+
+class FormerAlert(NamedTuple):
+    """An alert that notified a receiver from the Unix time `since_ms`, and no longer does."""
+
+    facts: AlertFacts
+    is_dropped: bool
+    since_ms: int
+
+    @property
+    def fate(self) -> str:
+        return "was dropped" if self.is_dropped else "no longer notifies this receiver"
 
 
 def digest(*parts: object) -> str:

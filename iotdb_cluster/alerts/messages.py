@@ -24,12 +24,14 @@ from iotdb_cluster.alerts.message_facts import (
     TEXT_CHARS_MAX,
     AlertFacts,
     Episode,
+    FormerAlert,
     State,
     digest,
     harmless,
     latest_states,
 )
 from iotdb_cluster.common.findings import LocatedFinding
+from iotdb_cluster.common.receiver_records import Opening
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.runtime.messengers import Incident, Message, ReceiverKind
@@ -41,10 +43,24 @@ OPEN_LIFETIME_MS = HOUR_MS  # after which Alertmanager resolves an alert that wa
 # message bring an end forward, except to the present. A young episode therefore has a fixed, early end.
 YOUNG_MS = 15 * 60_000
 BRIEF_LIFETIME_MS = 20 * 60_000
+NO_FURTHER_MESSAGES = "No further messages follow, not even the ends of open episodes."
 
 
 def _iso(time_ms: int) -> str:
     return moment(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _opening(alert: AlertFacts, episode: Episode) -> Opening:
+    """Return the names by which a paging system knows an episode."""
+    return episode.opening or Opening(alert.name, tuple(alert.tag_names), tuple(episode.tags), episode.start_ms)
+
+
+def _listings(sentences: Sequence[str], end: str) -> list[str]:
+    """Return ever shorter texts that have the first sentences, and count the others."""
+    return [
+        "\n\n".join([*sentences[:count], *[f"And {len(sentences) - count} more."] * (len(sentences) > count), end])
+        for count in range(LISTED_MAX, 0, -1)
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +123,8 @@ class Composer:
 
     def episodes(self, alert: AlertFacts, episodes: Sequence[Episode]) -> Message:
         """Return one message about some episodes of an alert. Its text lists the first few, bad news first."""
-        ordered, texts = by_urgency(episodes), EpisodeTexts(alert, self.console, self.now_ms)
+        ordered = by_urgency([alert.with_all_tags(episode) for episode in episodes])
+        texts = EpisodeTexts(alert, self.console, self.now_ms)
         fields: dict[str, Any] = {}
         alerts = []
         if self.kind is ReceiverKind.WEBHOOK:
@@ -131,10 +148,9 @@ class Composer:
         return Incident(digest(self.cluster, episode.id), is_open or not episode.was_told, not is_open)
 
     def _episode_alert(self, texts: EpisodeTexts, episode: Episode) -> dict[str, Any]:
-        alert = texts.alert
-        name = alert.name if episode.opening is None else episode.opening.alert_name
-        labels = {"alertname": name, "database": alert.database, "episode": episode.id}
-        for tag, value in zip(alert.tag_names, episode.tags, strict=True):
+        alert, first = texts.alert, _opening(texts.alert, episode)
+        labels = {"alertname": first.alert_name, "database": alert.database, "episode": episode.id}
+        for tag, value in zip(first.tag_names, first.tags, strict=False):
             label = re.sub(r"\W|^(?=\d)", "_", tag, flags=re.ASCII)
             while label in labels or label == "cluster" or label.startswith("__"):
                 label = f"tag_{label}"
@@ -145,8 +161,9 @@ class Composer:
         return entry | {"startsAt": _iso(min(max(episode.start_ms, 0), self.now_ms - 1))}
 
     def _lifetime_ms(self, episode: Episode) -> int:
-        sent_ms = self.now_ms if not episode.was_told else None
-        sent_ms = sent_ms if episode.opening is None else episode.opening.sent_ms
+        sent_ms = None if episode.opening is None else episode.opening.sent_ms
+        if sent_ms is None and not episode.was_told:
+            sent_ms = self.now_ms
         if sent_ms is not None and 0 <= self.now_ms - sent_ms < YOUNG_MS:
             return sent_ms + BRIEF_LIFETIME_MS - self.now_ms
         return OPEN_LIFETIME_MS if episode.state is State.OPEN else 0
@@ -158,25 +175,57 @@ class Composer:
         text = "The receiver has refused the message with its details."
         fields = {"id": digest(episode.id, episode.state, "refused"), "type": "refused", "alert": alert.full_name}
         fields |= {"episode": episode.id, "state": episode.state}
-        labels = {"alertname": "EpisodeRefused", "database": alert.database, "alert": alert.name, "episode": episode.id}
+        name = _opening(alert, episode).alert_name
+        labels = {"alertname": "EpisodeRefused", "database": alert.database, "alert": name, "episode": episode.id}
         entry = self._alert(labels, f"{title}. {text}", self._lifetime_ms(episode), url)
         return self._message(title, f"{text}\n{url}", True, fields, [entry], self._episode_incident(episode))
 
     # --- other messages -----------------------------------------------------------------------------------------------
 
-    def failure(self, alert: AlertFacts, error: str | None, since_ms: int) -> Message:
+    def failure(self, alert: AlertFacts, error: str | None, since_ms: int, opening: Opening | None = None) -> Message:
         """Return the message that an alert cannot run since a Unix time, or without an error that it runs again."""
-        url = self._page("alerts")
-        title = f"The alert {alert.shown_name} {'runs again' if error is None else 'cannot run'}"
-        text = "It now evaluates the readings that it has missed."
+        news, text = "runs again", "It now evaluates the readings that it has missed."
         if error is not None:
+            news = "cannot run"
             text = f"Its devices are not being watched. The error is: {harmless(error, TEXT_CHARS_MAX)}."
+        return self._status(alert, news, text, error, since_ms, alert.name if opening is None else opening.alert_name)
+
+    def obsolete_failure(self, alert: FormerAlert, opening: Opening) -> Message:
+        """Return the message that ends the incident of a former alert that could not run."""
+        return self._status(alert.facts, alert.fate, NO_FURTHER_MESSAGES, None, opening.start_ms, opening.alert_name)
+
+    def _status(
+        self, alert: AlertFacts, news: str, text: str, error: str | None, since_ms: int, first_name: str
+    ) -> Message:
+        url, title = self._page("alerts"), f"The alert {alert.shown_name} {news}"
         identifier = digest(self.cluster, title, error, since_ms)
         fields = {"id": identifier, "type": "failure", "alert": alert.full_name, "error": error}
-        labels = {"alertname": "AlertCannotRun", "database": alert.database, "alert": alert.name}
+        labels = {"alertname": "AlertCannotRun", "database": alert.database, "alert": first_name}
         entry = self._alert(labels, f"{title}. {text}", 0 if error is None else OPEN_LIFETIME_MS, url)
         incident = self._incident("failure", alert.id, is_open=error is not None)
         return self._message(title, f"{text}\n{url}", error is not None, fields, [entry], incident)
+
+    def removal(self, alerts: Sequence[FormerAlert]) -> Message:
+        """Return the message that some alerts were dropped, or have lost this receiver."""
+        url = self._page("alerts")
+        news = [f"The alert {alert.facts.shown_name} {alert.fate}" for alert in alerts]
+        identifier = digest(self.cluster, [(alert.facts.id, alert.since_ms) for alert in alerts])
+        listed = [{"alert": alert.facts.full_name, "dropped": alert.is_dropped} for alert in alerts]
+        entries = [
+            self._alert(
+                {"alertname": "AlertRemoved", "database": alert.facts.database, "alert": alert.facts.name},
+                f"{sentence}. {NO_FURTHER_MESSAGES}",
+                BRIEF_LIFETIME_MS,
+                url,
+            )
+            for alert, sentence in zip(alerts, news, strict=True)
+        ]
+        title = news[0] if len(news) == 1 else f"{len(news)} alerts no longer notify this receiver"
+        sentences = [f"{sentence}." for sentence in news] if len(news) > 1 else []
+        text, *shorter_texts = _listings(sentences, f"{NO_FURTHER_MESSAGES}\n{url}")
+        fields = {"id": identifier, "type": "removed", "alerts": listed}
+        message = self._message(title, text, True, fields, entries, Incident(identifier, opens=True, closes=True))
+        return replace(message, shorter_texts=tuple(shorter_texts))
 
     def unjudged(self, alert: AlertFacts, count: int, reason: str) -> Message:
         """Return the message that an alert cannot judge some devices. No later one says that it can."""
@@ -197,11 +246,6 @@ class Composer:
             key: harmless(f"{f'Node {item.node}: ' if item.node else ''}{item.what}: {item.do}", TEXT_CHARS_MAX)
             for key, item in problems.items()
         }
-
-        def listing(count: int) -> str:
-            rest = [f"And {len(problems) - count} more."] if len(problems) > count else []
-            return "\n\n".join([*list(sentences.values())[:count], *rest, url])
-
         title = (
             f"The cluster {self.cluster} has {count_of(len(problems), 'problems') if problems else 'no problems now'}"
         )
@@ -211,7 +255,7 @@ class Composer:
             self._alert({"alertname": "ClusterProblem", "problem": key}, sentence, YOUNG_MS, url)
             for key, sentence in sentences.items()
         ]
-        text, *shorter_texts = map(listing, range(LISTED_MAX, 0, -1))
+        text, *shorter_texts = _listings(list(sentences.values()), url)
         incident = self._incident("problems", is_open=bool(problems))
         message = self._message(title, text, bool(problems), fields, alerts, incident)
         return replace(message, shorter_texts=tuple(shorter_texts))

@@ -27,7 +27,7 @@ from iotdb_cluster.common.link_records import (
     TableVersions,
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
-from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
+from iotdb_cluster.common.receiver_records import KnownAlert, Receiver, ReceiverOptions
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 from iotdb_cluster.meta.backups import CompletedBackup
@@ -1003,6 +1003,22 @@ class RecordToldProblems(_Command, tag="record_told_problems"):
     told_ms: int
 
 
+class RecordKnownAlert(_Command, tag="record_known_alert"):
+    """Record the names of a receiver's alert, add or replace the incidents in `alert`, and remove the `ended` ones.
+
+    Since level 12, as is the next command.
+    """
+
+    name: str
+    alert: KnownAlert
+    ended: Sequence[str]
+
+
+class ForgetKnownAlerts(_Command, tag="forget_known_alerts"):
+    name: str
+    alert_ids: Sequence[int]
+
+
 class RecordUptime(_Command, tag="record_uptime"):
     """Record that the cluster accepts rows, and whether it may not have since the last record. 0 clears the record."""
 
@@ -1175,6 +1191,8 @@ ReceiverChange = (
     | DropReceiver
     | RecordReceiverError
     | RecordToldProblems
+    | RecordKnownAlert
+    | ForgetKnownAlerts
 )
 # These are frequent, and in no cache.
 ProgressCommand = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows | RecordUptime

@@ -61,6 +61,7 @@ class Features(NamedTuple):
     long_device_deletes: bool  # replicas apply a delete of hundreds of named devices in a few milliseconds
     paired_reads: bool  # one message per peer confirms the reads of several groups
     delivery_by_recipient: bool  # an alert records the recipients that lag, and new receivers get its open episodes
+    known_alerts: bool  # a receiver records its alerts and their open incidents
     window_waits: bool  # an alert can have the property `wait`
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
 
@@ -93,6 +94,7 @@ FEATURE_LEVELS: Final = {
     "long_device_deletes": 12,
     "paired_reads": 12,
     "delivery_by_recipient": 12,
+    "known_alerts": 12,
     "window_waits": 12,
     "past_mutes": 12,
 }

@@ -92,7 +92,7 @@ CLUSTER_SPECIFIC = {
     ),
     "Receiver.url": "a restored copy of a cluster must not start sending",
     **dict.fromkeys(
-        ("Receiver.failing_since_ms", "Receiver.error", "Receiver.problems", "Receiver.problems_ms"),
+        ("Receiver.failing_since_ms", "Receiver.error", "Receiver.problems", "Receiver.problems_ms", "Receiver.alerts"),
         "they describe this cluster's messages",
     ),
     **dict.fromkeys(("Site.connection", "Site.history"), "a restored center may lack rows that it had acknowledged"),

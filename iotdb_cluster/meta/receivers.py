@@ -10,15 +10,16 @@ from msgspec.structs import replace
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.grantors import Holder
-from iotdb_cluster.common.receiver_records import Receiver
+from iotdb_cluster.common.receiver_records import KnownAlert, Receiver
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
-from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.table_catalog import MATERIALIZED_VIEWS_MAX, TableCatalog
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import DefineDerivedTable
 from iotdb_cluster.tables.errors import semantic_error
 
 RECEIVERS_MAX = 100
+KNOWN_ALERTS_MAX = 2 * MATERIALIZED_VIEWS_MAX  # of one receiver; the first of its former alerts makes room
 
 
 class Notification(NamedTuple):
@@ -94,18 +95,39 @@ class Receivers(NamedRecords[Receiver]):
             case commands.CreateReceiver(receiver, if_not_exists):
                 self._create(receiver, if_not_exists)
             case commands.SetReceiverUrl(name, url, address):
-                self._store(replace(self.named(name), url=url, address=address, failing_since_ms=0, error=""))
+                alerts = tuple(map(_unconfirmed, self.named(name).alerts))  # the URL may lead to another system
+                self._store(
+                    replace(self.named(name), url=url, address=address, failing_since_ms=0, error="", alerts=alerts)
+                )
             case commands.SetReceiverOptions(name, options):
                 self._store(replace(self.named(name), options=options))
             case commands.PauseReceiver(name, is_paused):
                 self._pause(self.named(name), is_paused)
             case commands.DropReceiver(name, if_exists):
-                self._check_unused(name, catalog)
+                self.check_unused(name, catalog)
                 self._drop(name, if_exists)
             case commands.RecordReceiverError(name, since_ms, error):
                 self._store(replace(self.named(name), failing_since_ms=since_ms, error=error))
             case commands.RecordToldProblems(name, problems, told_ms):
                 self._store(replace(self.named(name), problems=tuple(problems), problems_ms=told_ms))
+            case commands.RecordKnownAlert():
+                self._record_alert(command, catalog)
+            case commands.ForgetKnownAlerts(name, alert_ids):
+                alerts = tuple(alert for alert in self.named(name).alerts if alert.id not in alert_ids)
+                self._store(replace(self.named(name), alerts=alerts))
+
+    def _record_alert(self, command: commands.RecordKnownAlert, catalog: TableCatalog) -> None:
+        receiver, alert = self.named(command.name), command.alert
+        alerts = {known.id: known for known in receiver.alerts}
+        incidents = (alerts[alert.id].incidents if alert.id in alerts else {}) | alert.incidents
+        for key in command.ended:
+            incidents.pop(key, None)
+        alerts[alert.id] = replace(alert, incidents=incidents)
+        if len(alerts) > KNOWN_ALERTS_MAX:
+            current = {table.id for table in catalog.alerts() if table.alert and table.alert.sends_to(receiver.name)}
+            former = (known for known in alerts.values() if known.id not in current)
+            del alerts[min(former, key=lambda known: bool(known.incidents)).id]
+        self._store(replace(receiver, alerts=tuple(alerts.values())))
 
     def _create(self, receiver: Receiver, if_not_exists: bool) -> None:
         if self.get(receiver.name) is not None:
@@ -124,13 +146,17 @@ class Receivers(NamedRecords[Receiver]):
             )
         self._store(replace(receiver, is_paused=is_paused))
 
-    def _check_unused(self, name: str, catalog: TableCatalog) -> None:
+    def check_unused(self, name: str, catalog: TableCatalog) -> None:
         for table in catalog.alerts() if self.get(name) else ():
             if table.alert is not None and name in table.alert.receivers:
                 raise semantic_error(
                     f"the alert '{table.full_name}' notifies '{name}': replace or drop the alert first, "
                     "or pause the receiver"
                 )
+
+
+def _unconfirmed(alert: KnownAlert) -> KnownAlert:
+    return replace(alert, incidents={key: replace(opening, sent_ms=None) for key, opening in alert.incidents.items()})
 
 
 class _GrantedReceivers(Receivers):

@@ -172,6 +172,9 @@ class AlertRule(msgspec.Struct, frozen=True):
     def retirements(self) -> list[Exemption]:
         return [exemption for exemption in self.exemptions if exemption.is_retirement]
 
+    def sends_to(self, receiver: str) -> bool:
+        return not self.is_paused and receiver in self.receivers
+
     def wait_ms_on(self, source: Table) -> int | None:
         return window_wait_ms(source, self.wait_ms, is_silence=self.is_silence)
 

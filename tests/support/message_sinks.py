@@ -11,6 +11,7 @@ import email.policy
 import http.client
 import json
 import shutil
+import socket
 import socketserver
 import ssl
 import subprocess
@@ -228,17 +229,22 @@ class Alertmanager:
         """Return the forwarded alerts, firing and resolved, in order of arrival and with any repetitions."""
         return [alert for body in list(self.webhook.bodies) for alert in body["alerts"]]
 
+    def stored(self) -> list[dict]:
+        """Return the alerts that are firing. `SSL_CERT_FILE` must name the authority of its certificate."""
+        with closing(http.client.HTTPSConnection(self.url.partition("://")[2], timeout=5)) as connection:
+            connection.request("GET", "/api/v2/alerts")
+            return json.load(connection.getresponse())
 
-def _is_ready(port: int) -> bool:
-    with suppress(ConnectionError), closing(http.client.HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
-        connection.request("GET", "/-/ready")
-        return connection.getresponse().status == 200
+
+def _is_listening(port: int) -> bool:
+    with suppress(ConnectionError), socket.create_connection(("127.0.0.1", port), timeout=5):
+        return True
     return False
 
 
 @contextmanager
-def running_alertmanager(directory: Path) -> Iterator[Alertmanager]:
-    """Run the real Alertmanager, which forwards each alert by itself. Mark the test with `needs_alertmanager`."""
+def running_alertmanager(directory: Path, certificate: Path, key: Path) -> Iterator[Alertmanager]:
+    """Run the real Alertmanager with TLS. It forwards each alert by itself. Mark the test with `needs_alertmanager`."""
     directory.mkdir(parents=True, exist_ok=True)
     with WebhookSink() as webhook, reserved_port() as port:
         configuration = {
@@ -246,17 +252,20 @@ def running_alertmanager(directory: Path) -> Iterator[Alertmanager]:
             "receivers": [{"name": "sink", "webhook_configs": [{"url": webhook.url, "send_resolved": True}]}],
         }
         (directory / "alertmanager.yml").write_text(json.dumps(configuration))
+        web = {"tls_server_config": {"cert_file": str(certificate), "key_file": str(key)}}
+        (directory / "web.yml").write_text(json.dumps(web))
         command = [
             ALERTMANAGER,
             f"--config.file={directory / 'alertmanager.yml'}",
             f"--storage.path={directory / 'alertmanager'}",
+            f"--web.config.file={directory / 'web.yml'}",
             f"--web.listen-address=127.0.0.1:{port}",
             "--cluster.listen-address=",
             "--log.level=warn",
         ]
         with subprocess.Popen(command) as process:
             try:
-                assert until(lambda: _is_ready(port), START_S_MAX), "Alertmanager did not start"
-                yield Alertmanager(f"alertmanager://127.0.0.1:{port}", webhook)
+                assert until(lambda: _is_listening(port), START_S_MAX), "Alertmanager did not start"
+                yield Alertmanager(f"alertmanagers://127.0.0.1:{port}", webhook)
             finally:
                 process.kill()

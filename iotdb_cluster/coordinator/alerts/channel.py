@@ -8,13 +8,14 @@ from functools import partial
 
 from msgspec import structs
 
-from iotdb_cluster.alerts.incidents import OpenIncidents
+from iotdb_cluster.alerts.incidents import FAILURE, withdrawal
 from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State, digest
 from iotdb_cluster.alerts.pacing import Pacing, UnjudgedPacing
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.coordinator.alerts.outlet import Outlet, Sent, Task
+from iotdb_cluster.coordinator.alerts.alert_record import AlertRecord
+from iotdb_cluster.coordinator.alerts.outlet import TURN_MS, Outlet, Task
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.views.jobs import RefreshProgress
@@ -27,7 +28,6 @@ from iotdb_cluster.tables.changes import RecordDelivery
 
 GAP_MS = 15_000  # between two messages, during which further events collect
 PAGE_EVENTS_MAX = tunable(2_000, tests=(2,))  # that are read together; no message has more
-TURN_MS = 5_000  # after which a task starts no further message, so that other alerts get their turn
 REPEAT_MS = 120_000  # Alertmanager forgets open alerts when it restarts
 FAILURE_MS = 120_000  # for which an alert may fail without a message, unless its error is lasting
 REMINDER_MS = 12 * HOUR_MS
@@ -54,14 +54,9 @@ def facts_of(node: NodeContext, alert: Table) -> AlertFacts:
 
 
 class AlertChannel:
-    """The messages of one alert to one receiver. Each is recorded after it was sent, so a new leader may repeat it.
+    """The messages of one alert to one receiver. Each is recorded after it was sent, so a new leader may repeat it."""
 
-    With `reopens`, the receiver is told of the open episodes although its record says that it knows them.
-    """
-
-    def __init__(
-        self, services: AlertServices, outlet: Outlet, alert: Table, delivery: Delivery, *, reopens: bool
-    ) -> None:
+    def __init__(self, services: AlertServices, outlet: Outlet, alert: Table, delivery: Delivery) -> None:
         self._services = services
         self._node = services.refreshing.node
         self._clock = self._node.world.clock
@@ -72,10 +67,11 @@ class AlertChannel:
         self._lagging: dict[str, int] = {}
         self._adopt(delivery)
         self._knows_failure = delivery.knows_failure
-        self._lacks_open = delivery.lacks_open or reopens
+        self._lacks_open = delivery.lacks_open
         self._unjudged = UnjudgedPacing(delivery.unjudged, self._clock.monotonic_ms())
         self._pacing = Pacing(summarizes=not outlet.kind.keeps_incidents)
-        self._incidents = OpenIncidents()
+        self._known = AlertRecord(self._node, outlet, alert.id)
+        self._unexplained: set[str] = set()  # the incidents that had no episode or event at the last comparison
         self._announcements: list[Episode] = []  # that have no event, and are still to be sent
         self._read_round: int | None = None  # of `event_rounds`, up to which all events were sent or delayed
         self._delayed_until_ms = math.inf
@@ -110,6 +106,8 @@ class AlertChannel:
         tasks |= {("lagging", name): Task(0, partial(self._catch_up, name)) for name in self._lagging}
         if self._as_record() != delivery:
             tasks["record"] = Task(-math.inf, self._record)
+        if self._known.is_outdated(alert):
+            tasks["names"] = Task(-math.inf, lambda: self._known.update(facts_of(self._node, alert)))
         if progress is not None and (task := self._status_task(progress, hindrance)) is not None:
             tasks["status"] = task
         if (
@@ -120,29 +118,19 @@ class AlertChannel:
             tasks["unjudged"] = Task(due_ms, partial(self._send_unjudged, progress))
         return tasks
 
-    def last_task(self) -> Task | None:
-        """Return the task that ends the incidents of an alert which is gone, or no longer has this receiver."""
-        is_needed = self._outlet.kind.keeps_incidents and (self._incidents or self._knows_failure)
-        return Task(-math.inf, self._close) if is_needed else None
-
     def _as_record(self) -> Delivery:
         delivery = structs.replace(self._recorded, number=self._number, knows_failure=self._knows_failure)
         if not self._node.meta.state.features.delivery_by_recipient:
             return delivery
         lagging = tuple(sorted((digest(name), number) for name, number in self._lagging.items()))
-        lacks_open = self._lacks_open and delivery.lacks_open
-        return structs.replace(delivery, lagging=lagging, lacks_open=lacks_open, unjudged=self._unjudged.told_count)
+        return structs.replace(
+            delivery, lagging=lagging, lacks_open=self._lacks_open, unjudged=self._unjudged.told_count
+        )
 
     async def _record(self) -> None:
         if (delivery := self._as_record()) != self._recorded:
             change = RecordDelivery(self._alert.database, self._alert.id, delivery)
             await change_catalog(self._node, change, self._node.write_deadline())
-
-    async def _send_first(self, facts: AlertFacts, events: Sequence[Episode], recipients: Sequence[str]) -> Sent:
-        sent = await self._outlet.send_events(facts, self._incidents.with_openings(events), recipients)
-        if self._outlet.kind.keeps_incidents:
-            self._incidents.record(facts, events[: sent.length], self._clock.wall_ms())
-        return sent
 
     # --- events -------------------------------------------------------------------------------------------------------
 
@@ -158,6 +146,7 @@ class AlertChannel:
         is_all, now_ms = len(events) < PAGE_EVENTS_MAX, self._clock.wall_ms()
         delay_ms = await run(self._pacing.delay_ms, events, now_ms, pool=Pool.LONG) if events and is_all else 0
         if events and not delay_ms:
+            self._expect_incidents()
             began_ms = self._clock.monotonic_ms()
             events = await run(self._pacing.marked, events, now_ms, pool=Pool.LONG)
             if not await self._send_page(events) or not is_all:
@@ -172,7 +161,7 @@ class AlertChannel:
         facts, turn, count = facts_of(self._node, self._alert), self._node.deadline(TURN_MS), len(events)
         while events and not turn.passed and self._clock.monotonic_ms() >= self._outlet.paused_until_ms:
             recipients = [name for name in self._outlet.recipients if name not in self._lagging]
-            sent = await self._send_first(facts, events[:count], recipients or self._outlet.recipients)
+            sent = await self._known.send_events(facts, events[:count], recipients or self._outlet.recipients)
             self._lagging = dict.fromkeys(sent.missed, self._number) | self._lagging
             self._number = events[sent.length - 1].number
             self._drop_announcements(events[: sent.length])
@@ -192,6 +181,11 @@ class AlertChannel:
 
     # --- open episodes ------------------------------------------------------------------------------------------------
 
+    def _expect_incidents(self) -> None:
+        """Resume the comparisons of incidents, which stop while there are none."""
+        if self._outlet.kind.keeps_incidents:
+            self._open_due_ms = min(self._open_due_ms, self._clock.monotonic_ms() + REPEAT_MS)
+
     async def _read_open(self) -> list[Episode]:
         await self._services.load("news")
         from iotdb_cluster.coordinator.alerts.news import read_open_episodes
@@ -208,7 +202,7 @@ class AlertChannel:
         facts, turn = facts_of(self._node, self._alert), self._node.deadline(TURN_MS)
         count = PAGE_EVENTS_MAX
         while (episodes := self._announcements[:count]) and not turn.passed:
-            sent = await self._send_first(facts, episodes, self._outlet.recipients)
+            sent = await self._known.send_events(facts, episodes, self._outlet.recipients)
             self._outlet.keep(episodes[0].id, sent.message, sent.missed)
             del self._announcements[: sent.length]
             count = min(PAGE_EVENTS_MAX, sent.length + sent.length // 4 + 1)
@@ -224,19 +218,32 @@ class AlertChannel:
         await self._record()
 
     async def _repeat_open(self) -> None:
-        """Learn which incidents are open, and remind Alertmanager of them."""
-        repeats = self._outlet.kind is ReceiverKind.ALERTMANAGER
-        if not self._announcements:
-            episodes = await self._read_open()
-            self._incidents.record(facts_of(self._node, self._alert), episodes, self._clock.wall_ms())
-            self._announcements = episodes if repeats else []
+        has_open = bool(self._announcements) or await self._compare_incidents()
         is_done = await self._announce()
-        self._open_due_ms = self._clock.monotonic_ms() + (0 if not is_done else REPEAT_MS if repeats else math.inf)
+        self._open_due_ms = self._clock.monotonic_ms() + (0 if not is_done else REPEAT_MS if has_open else math.inf)
 
-    async def _close(self) -> None:
-        self._announcements = self._incidents.withdrawals(facts_of(self._node, self._alert))
-        if await self._announce() and self._knows_failure:
-            await self._announce_status(None)
+    async def _compare_incidents(self) -> bool:
+        """Announce what makes the incidents agree with the open episodes, and return whether there are any of either.
+
+        Alertmanager gets all open episodes again. An episode can lose its end, for example if that has expired.
+        """
+        episodes = await self._read_open()
+        events = await self._read(self._number)  # second, because an event is stored before its episode
+        if len(events) == PAGE_EVENTS_MAX:
+            return True
+        waiting = {event.id for event in events}
+        settled = [episode for episode in episodes if episode.id not in waiting]
+        await self._known.reserve(facts_of(self._node, self._alert), settled)
+        incidents = self._known.incidents
+        if self._outlet.kind is not ReceiverKind.ALERTMANAGER:
+            settled = [item for item in settled if item.id in incidents and incidents[item.id].sent_ms is None]
+
+        # A round that was interrupted may still store the episode of an incident, so that must be missing twice.
+        unexplained = incidents.keys() - {FAILURE, *waiting, *(episode.id for episode in episodes)}
+        lost, self._unexplained = sorted(unexplained & self._unexplained), unexplained
+        reason = "the alert no longer has it as an open episode"
+        self._announcements = [*settled, *(withdrawal(key, incidents[key], reason) for key in lost)]
+        return bool(episodes or unexplained)
 
     # --- failures -----------------------------------------------------------------------------------------------------
 
@@ -246,21 +253,24 @@ class AlertChannel:
         elif hindrance is not None:
             error, due_ms = hindrance, 0
         else:
-            has_recovered = self._knows_failure and progress.attempted_ms is not None
+            may_know = self._knows_failure or FAILURE in self._known.incidents
+            has_recovered = may_know and progress.attempted_ms is not None
             return Task(-math.inf, partial(self._send_status, None)) if has_recovered else None
         due_ms = max(due_ms, self._reminder_due_ms) if self._knows_failure else due_ms
         return Task(due_ms, partial(self._send_status, error))
 
     async def _send_status(self, error: str | None) -> None:
-        await self._announce_status(error)
-        await self._record()
-
-    async def _announce_status(self, error: str | None) -> None:
         facts = facts_of(self._node, self._alert)
         since_ms = self._status_since_ms = self._status_since_ms or self._clock.wall_ms()
-        await self._outlet.announce(facts.id, lambda composer: composer.failure(facts, error, since_ms))
+        if error is not None:
+            await self._known.open_failure(facts)
+        opening = self._known.incidents.get(FAILURE)
+        await self._outlet.announce(facts.id, lambda composer: composer.failure(facts, error, since_ms, opening))
         self._knows_failure, self._status_since_ms = error is not None, None
         self._reminder_due_ms = self._clock.monotonic_ms() + self._reminder_gap_ms
+        await self._record()
+        if error is None:
+            await self._known.end_failure(facts)
 
     async def _send_unjudged(self, progress: RefreshProgress) -> None:
         if (devices := progress.unjudged) is not None:

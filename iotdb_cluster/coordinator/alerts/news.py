@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from iotdb_cluster.alerts.devices import tags_of
@@ -23,6 +25,14 @@ from iotdb_cluster.tables.catalog import Table
 _STATES = {Notice.OPENED: State.OPEN, Notice.ENDED: State.ENDED, Notice.WITHDRAWN: State.WITHDRAWN}
 
 
+def _is_retirement(alert: Table, tags: Sequence[str | None], end: int) -> bool:
+    """Return whether a device was retired at the time at which its episode ends."""
+    return any(
+        item.is_retirement and item.start == end and all(tags[position] in values for position, values in item.devices)
+        for item in (alert.alert.exemptions if alert.alert else ())
+    )
+
+
 def _episodes(
     alert: Table, precision: str, timely_ms: int, events: Events, numbers: Int64Array, noted_ms: Int64Array
 ) -> list[Episode]:
@@ -32,11 +42,12 @@ def _episodes(
     episodes = []
     for row, (device, key, notice, start, end, worst) in enumerate(zip(*cells, strict=True)):
         end_ms = None if end == OPEN else end // per_ms
+        values = [None if column[row] is None else column[row].decode() for column in tags]
         episodes.append(
             Episode(
                 digest(alert.id, device, key),
                 _STATES[notice],
-                [None if column[row] is None else column[row].decode() for column in tags],
+                values,
                 start // per_ms,
                 end_ms,
                 worst,
@@ -44,6 +55,7 @@ def _episodes(
                 was_told=events.were_told.item(row),
                 number=numbers.item(row),
                 noted_ms=noted_ms.item(row),
+                reason="the device was retired" if end != OPEN and _is_retirement(alert, values, end) else "",
             )
         )
     return episodes

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.alerts.receiver_statements import composer_for
 from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, Message, ReceiverKind
 from iotdb_cluster.runtime.world import Pool
 
+TURN_MS = 5_000  # after which a task starts no further message, so that the others get their turn
 LEFTOVERS_MAX = 64
 LEFTOVER_KEPT_MS = DAY_MS
 RETRY_AFTER_MS_MAX = 3_600_000
@@ -61,6 +62,17 @@ class Outlet:
         self.accepted_count = 0
         self._leftovers: dict[Hashable, _Leftover] = {}
 
+    @property
+    def reaches_anyone(self) -> bool:
+        has_failed = self.receiver.failing_since_ms and self.failing.issuperset(self.recipients)
+        return self.receiver.is_active and not has_failed
+
+    def check_current(self) -> None:
+        """Raise CallerError unless this node leads, and the receiver is active with the same URL."""
+        current = self._node.meta.state.receivers.get(self.receiver.name)
+        if not (self._node.meta.leads and current is not None and current.is_active and current.url == self._url):
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the receiver or the leader has changed")
+
     async def check_url(self) -> None:
         self.recipients = (await self._node.world.messenger.check(self._url)).recipients
 
@@ -71,9 +83,7 @@ class Outlet:
         """Send a message, and return the recipients that have missed it. Raises DeliveryError if all have."""
         node = self._node
         await node.meta.barrier(node.write_deadline())
-        current = node.meta.state.receivers.get(self.receiver.name) or self.receiver  # a dropped one gets the last ends
-        if not (node.meta.leads and current.is_active and current.url == self._url):
-            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the receiver or the leader has changed")
+        self.check_current()
         missed: tuple[str, ...] = ()
         try:
             await node.world.messenger.send(self._url, message, recipients)

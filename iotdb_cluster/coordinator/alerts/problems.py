@@ -18,7 +18,7 @@ logger = logging.getLogger(__name__)
 INTERVAL_MS = 120_000
 RECHECK_MS = 30_000  # a change counts only if the next checkup confirms it, so that a restart sends nothing
 PROBLEMS_MAX = 100
-_FIGURES = re.compile(r"\d[\d.,:]*(?: (?:ms|s|min|h|days|[KMGT]iB)\b)?")
+_FIGURES = re.compile(r"\b\d[\d.,:]*(?: (?:ms|s|min|h|days|[KMGT]iB)\b)?")
 
 
 def _identifier(finding: LocatedFinding) -> str:
@@ -60,7 +60,8 @@ class ProblemWatch:
         except CallerError as error:
             logger.info("the checkup for receivers failed: %s", error.message)
             findings = [LocatedFinding(True, "", f"the checkup failed: {error.message}", "run iotdb doctor")]
-        current = {_identifier(finding): finding for finding in findings[:PROBLEMS_MAX] if finding.wrong}
+        wrong = [finding for finding in findings if finding.wrong]
+        current = {_identifier(finding): finding for finding in wrong[:PROBLEMS_MAX]}
         if (previous := self._previous) is not None:
             known = self.problems or {}
             # A problem begins, and ends, with two checkups in a row.

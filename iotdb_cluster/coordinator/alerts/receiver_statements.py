@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.sql_names import sql_name, tree_name
 from iotdb_cluster.common.warning_text import WarningText
-from iotdb_cluster.common.wording import duration_literal, format_utc
+from iotdb_cluster.common.wording import count_of, duration_literal, format_utc
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
@@ -27,6 +27,7 @@ from iotdb_cluster.tables.information_schema import Row
 
 TEST_GAP_MS = 10_000  # between the tests of one receiver on one node, except for the administrator's
 TEST_MS_MAX = 40_000
+DROP_WAIT_MS = 10_000  # for the last messages of the alerts that a receiver had
 ERROR_CHARS_MAX = 500
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
@@ -128,12 +129,28 @@ class ReceiverStatements:
             case st.PauseReceiver(name, is_paused):
                 return commands.PauseReceiver(name, is_paused)
             case st.DropReceiver(name, if_exists):
+                await self._await_last_messages(name)
                 return commands.DropReceiver(name, if_exists)
             case st.GrantReceiver(name, is_role, holder, grant, behavior):
                 if not self._node.meta.state.features.grantors:
                     raise semantic_error("grants of receivers need this release on all nodes: finish the upgrade first")
                 return commands.ChangeReceiverGrant(holder, is_role, grant, name, behavior=behavior)
         raise UnhandledStatement(type(statement).__name__)
+
+    async def _await_last_messages(self, name: str) -> None:
+        """Wait until a receiver knows that its alerts are gone. Raises CallerError if it would keep open incidents."""
+        meta, deadline = self._node.meta, self._node.deadline(DROP_WAIT_MS)
+        await meta.barrier(self._node.write_deadline())
+        meta.state.receivers.check_unused(name, meta.state.tables)
+        while (receiver := meta.state.receivers.get(name)) is not None and receiver.is_active and receiver.alerts:
+            if receiver.failing_since_ms or deadline.passed:
+                if count := sum(len(alert.incidents) for alert in receiver.alerts):
+                    raise semantic_error(
+                        f"the receiver '{name}' still has {count_of(count, 'incidents')} to resolve: try again later, "
+                        f"or run ALTER RECEIVER {sql_name(name)} PAUSE first, and resolve them by hand"
+                    )
+                return
+            await completes_within(meta.wait_for_change(), deadline.left_ms)
 
     async def _address(self, url: str) -> str:
         try:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import deque
 from collections.abc import Hashable
+from functools import partial
 from typing import NamedTuple
 
 from iotdb_cluster.common.backoff import Backoff
@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.receiver_records import Receiver
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.alerts.channel import AlertChannel
+from iotdb_cluster.coordinator.alerts.former_alerts import end_former_alerts
 from iotdb_cluster.coordinator.alerts.outlet import Outlet, Task
 from iotdb_cluster.coordinator.alerts.problems import ProblemWatch
 from iotdb_cluster.coordinator.alerts.receiver_statements import record_error
@@ -27,7 +28,6 @@ RETRIES = Backoff(1_000, 60_000)
 LASTING_RETRIES = Backoff(10_000, 300_000)  # frequent wrong logins or addresses get a sender blocked
 FAILURES_TOLERATED = 1  # that may pass, in a row, before a receiver is reported as failing
 PROBLEM_REMINDER_MS = DAY_MS
-FORMER_ALERTS_MAX = 200
 
 
 class _Retry(NamedTuple):
@@ -40,27 +40,22 @@ class _Retry(NamedTuple):
 class Sender:
     """The state of one receiver on this leader, for as long as its URL stays the same."""
 
-    def __init__(self, services: AlertServices, watch: ProblemWatch, receiver: Receiver, *, replaces_url: bool) -> None:
+    def __init__(self, services: AlertServices, watch: ProblemWatch, receiver: Receiver) -> None:
         self._services = services
         self._node = services.refreshing.node
         self._clock = self._node.world.clock
         self._jobs = services.jobs
         self._watch = watch
-        self._replaces_url = replaces_url
         self.outlet = Outlet(self._node, receiver)
         self._channels: dict[int, AlertChannel] = {}
-        self._closing: dict[int, AlertChannel] = {}  # of former alerts, with open incidents
-        self._former_alerts: deque[int] = deque(maxlen=FORMER_ALERTS_MAX)  # which an undo can bring back
         self._retries: dict[Hashable, _Retry] = {}  # by subject
         self._beat_ms = -math.inf
         self._told_checkups = 0
 
-    def next_task(self, alerts: list[Table], *, is_dropped: bool = False) -> tuple[Hashable, Task] | None:
+    def next_task(self, alerts: list[Table], *, has_unreported_fault: bool) -> tuple[Hashable, Task] | None:
         """Return the task that is due first, with its subject. One that fails does not hold up the others."""
-        if is_dropped:
-            tasks = self._alert_tasks([])
-        elif self.outlet.recipients:
-            tasks = self._alert_tasks(alerts) | self._own_tasks()
+        if self.outlet.recipients:
+            tasks = self._alert_tasks(alerts) | self._own_tasks(has_unreported_fault)
         else:  # so an invalid URL is reported before the first episode
             tasks = {"url": Task(-math.inf, self.outlet.check_url)}
         self._retries = {subject: retry for subject, retry in self._retries.items() if subject in tasks}
@@ -80,26 +75,21 @@ class Sender:
                 if delivery.receiver != self.outlet.receiver.name:
                     continue
                 if (channel := earlier.pop(alert.id, None)) is None:
-                    # PagerDuty ignores an incident that it has open, and is not reminded like Alertmanager.
-                    has_lost = self._replaces_url or alert.id in self._former_alerts
-                    reopens = has_lost and self.outlet.kind is ReceiverKind.PAGERDUTY
-                    channel = AlertChannel(self._services, self.outlet, alert, delivery, reopens=reopens)
-                    self._closing.pop(alert.id, None)
+                    channel = AlertChannel(self._services, self.outlet, alert, delivery)
                 self._channels[alert.id] = channel
                 progress = self._jobs.progress.get(alert.id)
                 hindrance = None if progress is None else self._jobs.hindrance(progress)
                 own = channel.tasks(alert, delivery, progress, hindrance)
                 tasks |= {(alert.id, subject): task for subject, task in own.items()}
-        self._former_alerts += earlier
-        closing, self._closing = self._closing | earlier, {}
-        for alert_id, channel in list(closing.items())[-FORMER_ALERTS_MAX:]:
-            if (task := channel.last_task()) is not None:
-                self._closing[alert_id], tasks[alert_id, "close"] = channel, task
+        if former := [known for known in self.outlet.receiver.alerts if known.id not in self._channels]:
+            tasks["former"] = Task(0, partial(end_former_alerts, self._node, self.outlet, former))
         return tasks
 
-    def _own_tasks(self) -> dict[Hashable, Task]:
+    def _own_tasks(self, has_unreported_fault: bool) -> dict[Hashable, Task]:
         options, tasks = self.outlet.receiver.options, self.outlet.leftover_tasks()
-        if options.heartbeat_ms:
+        # A failing receiver may have no other message with which it could recover.
+        is_withheld = has_unreported_fault and not self.outlet.receiver.failing_since_ms
+        if options.heartbeat_ms and not (is_withheld or self._node.meta.state.read_only):
             tasks["heartbeat"] = Task(self._beat_ms + options.heartbeat_ms, self._send_heartbeat)
         if options.wants_problems and self._told_checkups != self._watch.checkups:
             tasks["problems"] = Task(-math.inf, self._send_problems)
@@ -147,7 +137,8 @@ class Sender:
             is_due = bool(problems) and self._clock.wall_ms() >= told_ms + PROBLEM_REMINDER_MS
             is_news = bool(problems.keys() - set(receiver.problems)) or (bool(receiver.problems) and not problems)
             if bool(problems) if self.outlet.kind is ReceiverKind.ALERTMANAGER else is_news or is_due:
-                await self.outlet.announce("problems", lambda composer: composer.problems(problems, told_ms))
+                new_first = dict(sorted(problems.items(), key=lambda item: item[0] in receiver.problems))
+                await self.outlet.announce("problems", lambda composer: composer.problems(new_first, told_ms))
                 told_ms = self._clock.wall_ms() if is_news or is_due else told_ms
             if (sorted(problems), told_ms) != (sorted(receiver.problems), receiver.problems_ms):
                 command = commands.RecordToldProblems(receiver.name, sorted(problems), told_ms)

@@ -217,6 +217,7 @@ def test_alertmanager_keeps_the_labels_of_an_episode_and_fires_long_enough(trial
     def latest() -> dict[str, tuple[str, int]]:
         """Return the alert's name in the last entry of each unit, and the minutes until it is resolved."""
         entries = [entry for message in trial.messenger.messages[ALERTMANAGER] for entry in json.loads(message.body)]
+        entries = [entry for entry in entries if entry["labels"]["alertname"] != "AlertRemoved"]
         assert len({str(entry["labels"]) for entry in entries}) == len({entry["labels"]["unit"] for entry in entries})
         return {
             entry["labels"]["unit"]: (entry["labels"]["alertname"], max(0, round((end_ms - trial.now) / MINUTE)))
@@ -239,3 +240,5 @@ def test_alertmanager_keeps_the_labels_of_an_episode_and_fires_long_enough(trial
         trial.sql("DROP ALERT hot")
         trial.wait(5 * SECOND)
     assert latest() == {"brief": ("warm", 18), "long": ("warm", 0), "new": ("hot", 0)}
+    (removal,) = trial.messenger.bodies(ALERTMANAGER)[-1]
+    assert removal["labels"].items() >= {"alertname": "AlertRemoved", "alert": "hot"}.items()

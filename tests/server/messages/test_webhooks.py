@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, Message
 from iotdb_cluster.server.messages.messenger import NetworkMessenger
 from tests.server.messages.failing import failure_of
+from tests.support.certificates import make_authority, make_certificate
 from tests.support.message_sinks import SmtpSink, WebhookSink, needs_alertmanager, running_alertmanager
 from tests.support.write_interfaces import reserved_port, until
 
@@ -146,9 +147,12 @@ async def test_an_invalid_url_is_refused_with_advice(messenger, url):
 
 @pytest.mark.slow
 @needs_alertmanager
-async def test_the_real_alertmanager_forwards_an_alert_and_refuses_other_json(messenger, tmp_path):
+async def test_the_real_alertmanager_forwards_an_alert_and_refuses_other_json(messenger, tmp_path, monkeypatch):
     labels = {"alertname": "warm", "room": "<7>"}
-    with running_alertmanager(tmp_path) as alertmanager:
+    own_authority = make_authority(tmp_path)
+    with running_alertmanager(tmp_path, **make_certificate(tmp_path)) as alertmanager:
+        assert "SSL_CERT_FILE" in await failure_of(messenger.send(alertmanager.url, MESSAGE))
+        monkeypatch.setenv("SSL_CERT_FILE", str(own_authority))
         await messenger.send(alertmanager.url, Message("", "", True, json.dumps([{"labels": labels}]).encode()))
         assert await asyncio.to_thread(until, alertmanager.alerts)
         assert alertmanager.alerts()[0]["labels"] == labels
