@@ -72,7 +72,7 @@ class BacklogRunner:
         run, left_ms = partial(self._node.world.workers.run, pool=Pool.LONG), float(BACKLOG_MS)
         for is_new, changed in ((True, work.claim.new_changes), (False, work.claimed)):
             within = subtract(((low, high),), unite([work.result.refreshed, work.result.failed]))
-            if not (backlogs := await run(_backlogs, changed, work.claimed.by_device, within, is_new)):
+            if not (backlogs := await run(backlogs_of, changed, work.claimed.by_device, within, is_new)):
                 continue
             if left_ms <= 0:
                 return False
@@ -139,7 +139,9 @@ class BacklogRunner:
         return reached
 
 
-def _backlogs(changed: ViewChanges, claimed: Sequence[DeviceChange], within: Intervals, is_new: bool) -> list[_Backlog]:
+def backlogs_of(
+    changed: ViewChanges, claimed: Sequence[DeviceChange], within: Intervals, is_new: bool
+) -> list[_Backlog]:
     """Return ranges that cover some changes. Each has the devices of all `claimed` changes at its times."""
     scoped = intersect([subtract(changed.times, changed.common), within])
     backlogs = []

@@ -73,7 +73,7 @@ def test_a_slice_reads_as_many_rows_as_its_look_back(trial: AlertTrial, monkeypa
 
 def test_a_change_that_continues_a_fill_waits_for_it() -> None:
     changed = ViewChanges(((100, 199),), (DeviceChange.of(((10, 19), (150, 249), (300, 309)), ["root.a"]),))
-    ranges = backlog._backlogs(changed, (), ALL_TIME, is_new=False)
+    ranges = backlog.backlogs_of(changed, (), ALL_TIME, is_new=False)
     assert [(each.low, each.high) for each in ranges] == [(10, 19), (300, 309), (100, 199), (200, 249)]
 
 
