@@ -49,6 +49,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import Calls, Deadline, Leaders, NodePeers, Proposals, RequestIds, messages
 from iotdb_cluster.cluster.transport.peers import PeerPorts, security_of
 from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.limits import INLINE_TURN_MS
 from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -63,6 +64,7 @@ from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.node_tasks import FatalTask, NodeTasks, stops_node
 from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait
+from iotdb_cluster.runtime.turns import TurnGate
 from iotdb_cluster.runtime.world import World, make_durable_directories
 from iotdb_cluster.sql import warm_up
 
@@ -410,6 +412,7 @@ class ClusterNode:
             exit_stack=self._exit_stack,
             copy_space=CopySpace(identity.identifier, world.files, settings),
             copy_failures=CopyFailures(world),
+            inline_turns=TurnGate(world.clock.monotonic_ms, INLINE_TURN_MS),
         )
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -14,15 +14,17 @@ from iotdb_cluster.query import PlanHeader
 from iotdb_cluster.rpc.handler import ResultHeader
 
 
-def result_header(header: PlanHeader) -> ResultHeader:
-    """Convert a plan's header to the header type of the client service."""
+def result_header(
+    header: PlanHeader, columns: Sequence[str] = (), name_index: Mapping[str, int] | None = None
+) -> ResultHeader:
+    """Convert a plan's header to the header type of the client service, with other names if they are given."""
     ignore_time = True if header.ignore_time else None
     return ResultHeader(
-        header.columns,
+        columns or header.columns,
         header.types,
         ignore_time,
         header.operation,
-        header.name_index,
+        name_index or header.name_index,
         header.non_align,
         header.type_names,
         header.positions,

@@ -154,14 +154,6 @@ class QueryPlan:
         self._reservation.resize(batch_bytes(self._rest) + (size if size >= RESPONSE_BYTES_MAX else 0))
         return block
 
-    def look_ahead(self) -> Steps[None]:
-        """Read the next batch if necessary, so that `ended` is exact."""
-        if not self._ended and self._rest is None:
-            self._rest = yield from self._source.pull()
-            if self._rest is None:
-                self._ended = True
-                yield from self._source.close()
-
     @property
     def source(self) -> Operator:
         """The root operator of the plan."""

@@ -44,12 +44,6 @@ def is_inline() -> bool:
     return isinstance(_thread.work, InlineWork)
 
 
-def renew_inline_limit() -> None:
-    """Give the next step of inline work the full limit of CPU time. The caller must bound the time of earlier steps."""
-    if isinstance(work := _thread.work, InlineWork):
-        work.renew()
-
-
 def counter_lock() -> AbstractContextManager[Any]:
     """Return a lock for updates of counters, which are so short that even the event loop may wait for them.
 
@@ -117,13 +111,8 @@ class InlineWork(Work):
 
     def __init__(self, limit_ms: float) -> None:
         super().__init__()
-        self._limit_s = limit_ms / 1_000
-        self.renew()
-
-    def renew(self) -> None:
-        """Count the CPU time from now on."""
-        self._check_at = time.perf_counter() + self._limit_s
-        self._cpu_until = thread_seconds() + self._limit_s
+        self._check_at = time.perf_counter() + limit_ms / 1_000
+        self._cpu_until = thread_seconds() + limit_ms / 1_000
 
     def pause(self) -> None:
         if (now := time.perf_counter()) < self._check_at:

@@ -115,6 +115,12 @@ async def watched[T](work: Coroutine[Any, Any, T], check: Callable[[], None], in
         await cancel_and_wait(task)
 
 
+async def concurrently[T](work: Iterable[Awaitable[T]]) -> list[T]:
+    """Run awaitables like `asyncio.gather`. A single one needs no task."""
+    items = list(work)
+    return [await items[0]] if len(items) == 1 else await asyncio.gather(*items)
+
+
 async def gather_all[T](work: Iterable[Awaitable[T]]) -> list[T]:
     """Run awaitables concurrently and return their results. The first error is raised only after all have ended."""
     results = []

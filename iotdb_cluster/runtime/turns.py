@@ -39,11 +39,11 @@ class TurnGate:
         self._spent_ms = 0.0
         self._lock = asyncio.Lock()
 
-    async def run[T](self, work: Callable[[], T]) -> T:
+    async def run[*Args, T](self, work: Callable[[*Args], T], *args: *Args) -> T:
         await self._lock.acquire()
         began_ms = self._monotonic_ms()
         try:
-            return work()
+            return work(*args)
         finally:
             self._spent_ms += self._monotonic_ms() - began_ms
             if self._spent_ms < self._per_turn_ms:

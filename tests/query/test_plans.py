@@ -183,25 +183,6 @@ def test_closing_an_abandoned_query_closes_its_cursors(filled: NaiveDatabase) ->
         assert len(filled.fetch(plan, 5)) == 0
 
 
-def test_look_ahead_detects_the_end_of_a_result_without_another_fetch(filled: NaiveDatabase) -> None:
-    """A result that exactly fills a response needs no second response."""
-    for text, fetched, ended in (
-        ("SELECT i FROM root.sg.d1 LIMIT 20", 20, True),
-        ("SELECT i FROM root.sg.d1 LIMIT 20", 19, False),
-        ("SELECT i FROM root.sg.d1 LIMIT 20", 21, True),
-        ("SELECT i FROM root.sg.d1", 20, False),
-        ("SELECT i FROM root.sg.d1", 100, True),
-    ):
-        plan = filled.prepare(text)
-        head = filled.fetch(plan, fetched)
-        drive(plan.look_ahead(), filled.respond)
-        assert plan.ended == ended, (text, fetched)
-        rest = filled.fetch(plan, 1000)
-        assert np.concatenate([head.times, rest.times]).tolist() == filled.query(text)[1].times.tolist()
-        drive(plan.close(), filled.respond)
-        assert not filled.streams
-
-
 def test_ttl_hides_expired_points_from_every_query_form(filled: NaiveDatabase) -> None:
     for path, info in filled.series.items():
         filled.series[path] = replace(info, visible_from=500)

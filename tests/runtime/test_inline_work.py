@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from iotdb_cluster.runtime import cancellation
-from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, interruption_point, renew_inline_limit
+from iotdb_cluster.runtime.cancellation import Abandoned, InlineWork, interruption_point
 
 
 @pytest.fixture
@@ -26,15 +26,6 @@ def spend(monkeypatch):
 def test_waiting_for_other_threads_does_not_count(spend):
     work = InlineWork(6)
     work.run(spend, 0, 50)
-    work.run(spend, 5)
-    with pytest.raises(Abandoned):
-        work.run(spend, 2)
-
-
-def test_each_step_gets_the_full_limit(spend):
-    work = InlineWork(6)
-    work.run(spend, 2)
-    work.run(renew_inline_limit)
     work.run(spend, 5)
     with pytest.raises(Abandoned):
         work.run(spend, 2)

@@ -12,7 +12,6 @@ import pytest
 from iotdb_cluster.cluster.serving import points
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.read import slow_shapes
-from iotdb_cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Aggregate, MatchSets, ReadPages
 from tests.simulator.client import InsertRow, SimulatedClient
@@ -96,11 +95,11 @@ def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
     fast = request.param == "fast path"
     set_fast_path(monkeypatch, works=fast)
     monkeypatch.setattr(slow_shapes, "INLINE_SKIPS_FIRST", 0)
-    if not fast:  # the schema's leader caches every match
+    if not fast:  # the schema's leader searches on a worker
         monkeypatch.setattr("iotdb_cluster.query.metadata.schema_reads.NODES_INLINE_MAX", 0)
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:
-        cluster, reads = Fleet(trial), LocalReads if fast else StatementReads
-        monkeypatch.setattr(reads, "execute", recording(reads.execute, cluster.requests))
+        cluster = Fleet(trial)
+        monkeypatch.setattr(StatementReads, "execute", recording(StatementReads.execute, cluster.requests))
         yield cluster
         assert {MatchSets, ReadPages, Aggregate} <= set(cluster.requests)
 

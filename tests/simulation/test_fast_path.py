@@ -1,4 +1,4 @@
-"""The local fast path and the result cache: results match the distributed path and are never stale."""
+"""Brief attempts and the result cache: results match those of worker threads, and are never stale."""
 
 import asyncio
 from typing import Any
@@ -11,9 +11,10 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.read import read_indexes, slow_shapes, tree_programs
 from iotdb_cluster.coordinator.read.dependencies import Dependencies
-from iotdb_cluster.coordinator.read.local_queries import LocalQueries, ResultCache
+from iotdb_cluster.coordinator.read.result_cache import ResultCache
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast.statements import Statement
 from tests.simulator.client import SimulatedClient
 from tests.simulator.nodes import (
@@ -47,10 +48,10 @@ MODERN_QUERIES = [
 ]
 
 
-def cluster(simulation: Simulation, leader_lease: bool = False) -> list[SimulatedClient]:
+def cluster(simulation: Simulation, leader_lease: bool = False, consistency: str = "strong") -> list[SimulatedClient]:
     """Start three nodes and return a client for each."""
     for name in NAMES:
-        simulation.add_node(name, node_main(node_settings(name, leader_lease=leader_lease)))
+        simulation.add_node(name, node_main(node_settings(name, leader_lease=leader_lease, consistency=consistency)))
     world = simulation.world("client")
     simulation.run(until_serving(world), SERVES_AGAIN_MS)
     return [SimulatedClient(world, name, CLIENT_PORT) for name in NAMES]
@@ -64,22 +65,26 @@ async def fill(client: SimulatedClient) -> None:
 
 
 @pytest.mark.slow
-def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    used_fast_path: list[bool] = []
-    try_execute = LocalQueries.try_execute
+@pytest.mark.parametrize("consistency", ["strong", "mid", "weak"])
+def test_a_brief_attempt_returns_the_same_rows_without_a_worker(
+    monkeypatch: pytest.MonkeyPatch, consistency: str
+) -> None:
+    worker_calls: list[Any] = []
+    run_on_worker = SimulatedWorkers.run
 
-    async def watched(self: LocalQueries, *arguments: Any) -> Any:
-        result = await try_execute(self, *arguments)
-        used_fast_path.append(result is not None)
-        return result
+    async def watched(self: SimulatedWorkers, work: Any, *arguments: Any, **options: Any) -> Any:
+        if options.get("pool") is Pool.LONG:
+            worker_calls.append(work)
+        return await run_on_worker(self, work, *arguments, **options)
 
-    monkeypatch.setattr(LocalQueries, "try_execute", watched)
-    monkeypatch.setattr(tree_programs, "device_query", lambda _: None)  # programs have their own comparison
-    monkeypatch.setattr(slow_shapes, "INLINE_SKIPS_FIRST", 0)  # retry the fast path at once after a slow query
+    monkeypatch.setattr(SimulatedWorkers, "run", watched)
+    monkeypatch.setattr(tree_programs, "may_flatten", lambda _: False)  # programs have their own comparison
+    monkeypatch.setattr(slow_shapes, "INLINE_SKIPS_FIRST", 0)  # attempt it again at once after a failure
     with Simulation(11) as simulation:
-        clients = cluster(simulation)
+        clients = cluster(simulation, consistency=consistency)
         world = simulation.world("client")
         simulation.run(fill(clients[0]))
+        simulation.run_until(1_000)  # weak reads need every replica to have the rows
         modern = [SimulatedClient(world, name, CLIENT_PORT, version="V_1_0") for name in NAMES]
         plain = [sql for sql in QUERIES if not sql.startswith(LEGACY_ONLY_PREFIX)]
         for clients_of, statements in ((clients, QUERIES), (modern, plain + MODERN_QUERIES)):
@@ -88,10 +93,10 @@ def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest
                     set_fast_path(monkeypatch, works=False)
                     distributed = simulation.run(client.query(sql))
                     set_fast_path(monkeypatch, works=True)
-                    used_fast_path.clear()
+                    worker_calls.clear()
                     # the space bypasses the result cache
                     assert simulation.run(client.query(f"{sql} ")) == distributed, sql
-                    assert used_fast_path == [True], sql
+                    assert worker_calls == [], sql
 
 
 async def insert(client: SimulatedClient, value: float) -> None:
@@ -108,10 +113,12 @@ async def insert(client: SimulatedClient, value: float) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("leader_lease", [False, True])
 @pytest.mark.parametrize("away", range(3))
+@pytest.mark.parametrize("is_program", [False, True])
 def test_node_cut_off_from_the_majority_serves_no_stale_read(
-    monkeypatch: pytest.MonkeyPatch, away: int, leader_lease: bool
+    monkeypatch: pytest.MonkeyPatch, away: int, leader_lease: bool, is_program: bool
 ) -> None:
     set_fast_path(monkeypatch, works=True)
+    monkeypatch.setattr(tree_programs, "may_flatten", lambda _: is_program)
     with Simulation(5) as simulation:
         clients = cluster(simulation, leader_lease)
         simulation.run(insert(clients[away], 1.0))

@@ -41,7 +41,7 @@ def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
         return by_key
 
     set_fast_path(monkeypatch, works=request.param)
-    monkeypatch.setattr("iotdb_cluster.coordinator.read.local_queries.ResultCache.get", lambda *_: None)
+    monkeypatch.setattr("iotdb_cluster.coordinator.read.result_cache.ResultCache.get", lambda *_: None)
     monkeypatch.setattr(DataGroup, "readers", recording_all)
     monkeypatch.setattr(DataGroup, "reader", recording)
     return partitions

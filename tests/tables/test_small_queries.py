@@ -1,4 +1,4 @@
-"""Small table queries on the local fast path: they need no engine or thread, and are never stale."""
+"""Small table queries run as programs: they need no engine or thread, and are never stale."""
 
 import asyncio
 from unittest.mock import patch
@@ -42,10 +42,9 @@ def test_panels_lease_no_engine_and_send_no_request_on_the_fast_path(trial, monk
     sql = SqlSession(trial, 2)
     no_engine = patch.object(EnginePool, "lease", side_effect=AssertionError("an engine was leased"))
     set_fast_path(monkeypatch, works=True)
-    with patch.object(StatementReads, "execute", side_effect=AssertionError("a request was sent")):
-        with no_engine:
-            assert {text: sql(text) for text in PANELS} == PANELS
-        assert sql("SELECT sum(v) * 2 FROM m") == [(16.0,)]  # the engine gets the input that was read
+    with patch.object(StatementReads, "execute", side_effect=AssertionError("a request was sent")), no_engine:
+        assert {text: sql(text) for text in PANELS} == PANELS
+        assert sql("SELECT sum(v) * 2 FROM m") == [(16.0,)]
     set_fast_path(monkeypatch, works=False)
     with no_engine:
         assert {text: sql(text) for text in PANELS} == PANELS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import cache
@@ -37,6 +37,7 @@ from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.tasks import completes_within
+from iotdb_cluster.runtime.turns import TurnGate
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.new_devices import NewDevices
@@ -74,6 +75,7 @@ class NodeContext:
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order
     copy_space: CopySpace
     copy_failures: CopyFailures
+    inline_turns: TurnGate  # of the queries that run on the event loop
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     link_buffers: RowBufferPool = field(default_factory=RowBufferPool)
     undo_space: UndoSpace = field(default_factory=UndoSpace)
@@ -86,6 +88,10 @@ class NodeContext:
     def id(self) -> int:
         """The node's identifier."""
         return self.calls.node
+
+    def run_inline[T](self, work: Callable[[], T]) -> Awaitable[T]:
+        """Run a query's work on the event loop, in turns with other tasks. Raises Abandoned if it takes too long."""
+        return self.inline_turns.run(self.world.workers.inline, work)
 
     @property
     def registered(self) -> list[int]:

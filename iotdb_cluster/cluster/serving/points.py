@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, OrderedDict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import cast
+from functools import partial
 
 from iotdb_cluster.cluster.replicas import NO_COPY_REMEDY, NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
@@ -108,11 +108,12 @@ class PointServing:
             try:
                 if isinstance(request, RunFragment):
                     return await self._fragments.execute(shards, request, self._account(pins))
-                return await self._node.world.workers.run(
-                    self._account(pins).run, _compute, shards, request, pool=Pool.LONG
-                )
+                return await self._run(partial(self._account(pins).run, _compute, shards, request), message.is_inline)
             except SystemFault as error:
                 raise read_error(self._node, message.group, error) from None
+
+    def _run[T](self, work: Callable[[], T], is_inline: bool) -> Awaitable[T]:
+        return self._node.run_inline(work) if is_inline else self._node.world.workers.run(work, pool=Pool.LONG)
 
     def _account(self, pins: ExitStack) -> MemoryAccount:
         """Open an account in the node's query budget, which is closed together with the pins."""
@@ -145,12 +146,12 @@ class PointServing:
         """Open a cursor and pull its first batch, so that a small scan takes a single call."""
         opened = await self.open_scan(message, deadline)
         cursor = self._cursors[opened.cursor]
-        first = await self.pull(opened, deadline)
+        first = await self.pull(opened, deadline, is_inline=message.is_inline)
         if cursor.is_drained:
             self._end(opened.cursor)
         return messages.StartedScan(cursor=None if cursor.is_drained else opened.cursor, buffers=[first])
 
-    async def pull(self, message: messages.CursorId, _: Deadline) -> memoryview | bytes:
+    async def pull(self, message: messages.CursorId, _: Deadline, *, is_inline: bool = False) -> memoryview | bytes:
         cursor_id = message.cursor
         cursor = self._opened_by(message.coordinator, cursor_id)
         if cursor is None or cursor.busy:
@@ -160,7 +161,7 @@ class PointServing:
             )
         cursor.busy = True
         try:
-            encoded, more = await self._node.world.workers.run(cursor.account.run, _pull_one, cursor, pool=Pool.LONG)
+            encoded, more = await self._run(partial(cursor.account.run, _pull_one, cursor), is_inline)
         except SystemFault as error:
             self._end(cursor_id)
             # With other copies, the coordinator starts the statement again if the client has no rows yet.
@@ -177,7 +178,7 @@ class PointServing:
             self._end(cursor_id)
         elif cursor_id in self._cursors:
             self._cursors.move_to_end(cursor_id)
-        return cast(bytes, encoded)
+        return encoded
 
     async def close_scans(self, message: messages.CursorIds, _: Deadline) -> None:
         for cursor_id in message.cursors:

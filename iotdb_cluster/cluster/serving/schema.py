@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain
 from typing import Any, NamedTuple
-from weakref import ref
 
 from msgspec import Raw
 
@@ -27,6 +26,7 @@ SETS_CACHE_ENTRIES = 256
 class _Schema(NamedTuple):
     """The state of one database when a read begins."""
 
+    database_id: int
     tree: SchemaTree
     epoch: int
     partitions: list[int]
@@ -38,11 +38,10 @@ class _Schema(NamedTuple):
     def of(cls, data: DataGroup, generation: int, database_id: int, path: str, slot: int, epoch: int) -> _Schema:
         state = data.schema(database_id, slot, epoch)
         if state is None:
-            return cls(SchemaTree(path), 0, [])
+            return cls(database_id, SchemaTree(path), 0, [])
         version = state.version(epoch, generation)
-        return cls(
-            state.tree, state.epoch, state.partitions(), state.sharding.shard_map(), version, state.ledger.attributes
-        )
+        shards = state.sharding.shard_map()
+        return cls(database_id, state.tree, state.epoch, state.partitions(), shards, version, state.ledger.attributes)
 
     def logs_unchanged(self, read: ChangedAttributes) -> bool:
         """Return whether an undo must learn of this write of attributes, even if it has the stored values."""
@@ -54,7 +53,7 @@ class SchemaServing:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._sets = Cache[tuple[str, FindSets], tuple[ref[SchemaView], Raw]](
+        self._sets = Cache[tuple[int, FindSets], tuple[str, Raw]](
             "selected_sets", entries_max=SETS_CACHE_ENTRIES, bytes_max=SETS_CACHE_BYTES, grows=True
         )
         node.calls.serve(READ_SCHEMA, self._serve)
@@ -71,8 +70,8 @@ class SchemaServing:
         if isinstance(read, ChangedAttributes) and any(schema.logs_unchanged(read) for schema in schemas):
             devices = list(dict.fromkeys(chain.from_iterable(read.values.values())))
             values = [Raw(read.encode((schema.version, devices))) for schema in schemas]
-        elif all(read.is_quick(schema.tree, schema.version) for schema in schemas):
-            values = [_run_and_encode(read, schema.tree, schema.version) for schema in schemas]
+        elif isinstance(read, FindSets):
+            values = await self._find_sets(read, schemas)
         else:
             values = await self._search(read, schemas)
         return [
@@ -81,23 +80,25 @@ class SchemaServing:
         ]
 
     async def _search(self, read: SchemaRead[Any], schemas: Sequence[_Schema]) -> list[Raw]:
-        """Run a long read on a worker. The results of `FindSets` are cached until their schema changes."""
-        views = [schema.tree.snapshot() for schema in schemas]
-        values = {index: value for index, view in enumerate(views) if (value := self._cached(read, view)) is not None}
-        if missing := [index for index in range(len(views)) if index not in values]:
-            values |= await self._node.world.workers.run(
-                lambda: {index: _run_and_encode(read, views[index], schemas[index].version) for index in missing},
-                pool=Pool.LONG,
-            )
-        if isinstance(read, FindSets):
-            for index in missing:
-                view, value = views[index], values[index]
-                self._sets.put((view.database, read), (ref(view), value), len(value))
-        return [values[index] for index in range(len(views))]
+        """Run a read in each schema, and a long one on a worker."""
+        if all(read.is_quick(schema.tree, schema.version) for schema in schemas):
+            return [_run_and_encode(read, schema.tree, schema.version) for schema in schemas]
+        views = [(schema.tree.snapshot(), schema.version) for schema in schemas]
+        return await self._node.world.workers.run(
+            lambda: [_run_and_encode(read, *view) for view in views], pool=Pool.LONG
+        )
 
-    def _cached(self, read: SchemaRead[Any], view: SchemaView) -> Raw | None:
-        cached = self._sets.get((view.database, read)) if isinstance(read, FindSets) else None
-        return cached[1] if cached is not None and cached[0]() is view else None
+    async def _find_sets(self, read: FindSets, schemas: Sequence[_Schema]) -> list[Raw]:
+        """Return the results of `_search`, which are cached until their schema changes."""
+        values = {}
+        for schema in schemas:
+            if (cached := self._sets.get((schema.database_id, read))) is not None and cached[0] == schema.version:
+                values[schema.database_id] = cached[1]
+        missing = [schema for schema in schemas if schema.database_id not in values]
+        for schema, value in zip(missing, await self._search(read, missing), strict=True):
+            values[schema.database_id] = value
+            self._sets.put((schema.database_id, read), (schema.version, value), len(value))
+        return [values[schema.database_id] for schema in schemas]
 
 
 def _run_and_encode(read: SchemaRead[Any], tree: SchemaView, version: str) -> Raw:

@@ -144,6 +144,7 @@ class ReadPoints(WithBuffers, frozen=True, kw_only=True, rename={"database_id": 
     client: str = ""  # the address of the client that the query is for
     confirmed: ConfirmedIndex | None = None
     coordinator: int = 0  # the only node that may use the cursor that this request opens
+    is_inline: bool = False  # only in a node's call to itself: read on the event loop, or raise Abandoned
 
 
 class CursorId(PeerMessage, frozen=True, omit_defaults=True):

@@ -67,6 +67,7 @@ class ActiveQuery:
     cost_key: Hashable = None  # equal for the queries that are expected to cost the same
     expected_ms: float = 0.0  # how long it probably runs until its first rows; 0 if that is unknown
     is_costly: bool = False  # whether that is long, also in comparison with the other queries of its client
+    is_brief: bool = False  # whether its next attempt runs on the event loop as far as it can
     rows_read: RowsRead | None = None  # None if the statistics of statements leave the query out
     idle_since_ms: float | None = None  # None during a call
     client: tuple[str, str] = field(init=False)  # the user and the host, which have one share of the query memory

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import INLINE_PIECES_MAX, INT64_MAX
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
@@ -19,7 +19,8 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.query import codec
 from iotdb_cluster.query.budget import shortage_key
-from iotdb_cluster.query.requests import PointRequest
+from iotdb_cluster.query.requests import PointRequest, RunFragment
+from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
@@ -71,6 +72,29 @@ class OwnedShards:
     shards: tuple[tuple[int, int, int], ...]  # (shard key, slot, slot epoch), in order of time and not overlapping
 
 
+class InlineSteps:
+    """The number of further steps and reads that a statement may try on the event loop.
+
+    Their cost is unknown, so they are tried only while all that the statement has read is small.
+    """
+
+    def __init__(self) -> None:
+        self.left = 0
+
+    def end(self) -> None:
+        self.left = 0
+
+    @contextmanager
+    def spend(self) -> Iterator[None]:
+        """Count the block as one step. If it is abandoned, it was the last."""
+        self.left = max(0, self.left - 1)
+        try:
+            yield
+        except Abandoned:
+            self.end()
+            raise
+
+
 class GroupReader:
     """Sends the reads of one statement to the leaders of data groups. `deadline` is that of the current fetch."""
 
@@ -80,6 +104,7 @@ class GroupReader:
         self._client = client
         self.consistency = node.settings.consistency
         self.deadline = deadline
+        self.inline_steps = InlineSteps()
         self.confirmed_reads: ConfirmedReads | None = None  # set if the result will overwrite or delete rows
 
     async def confirm_replicas(self, target: OwnedShards) -> None:
@@ -97,10 +122,13 @@ class GroupReader:
 
     async def read_nearby[T](self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read like `read`, but on this node's replica if that is up to date."""
-        if self._indexes is not None and self._indexes.is_current(owner):
+        if self._is_readable_here(owner):
             with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
                 return await attempt(self._node.id, self.deadline, "strong")
         return await self.read(owner, attempt)
+
+    def _is_readable_here(self, owner: int) -> bool:
+        return self._indexes is not None and self._indexes.is_current(owner)
 
     async def read[T](self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read on the leader of group `owner`, or on another member if the consistency level allows it.
@@ -132,14 +160,22 @@ class GroupReader:
     ) -> tuple[int, ResponseT]:
         """Send a point request to the owner of the shards. Return the node that responded, and its response."""
 
-        async def attempt(node: int, deadline: Deadline, consistency: str) -> tuple[int, ResponseT]:
-            devices = sum([len(part.devices) for part in request.parts])
-            cost = max(len(request.parts) / INLINE_ITEMS_MAX, devices / ENCODED_INLINE_MAX)
-            arguments = target, request, consistency, self.confirmed(target.owner)
+        async def attempt(
+            node: int, deadline: Deadline, consistency: str, is_inline: bool = False
+        ) -> tuple[int, ResponseT]:
+            cost = max(len(request.parts) / INLINE_ITEMS_MAX, _device_count(request) / ENCODED_INLINE_MAX)
+            arguments = target, request, consistency, self.confirmed(target.owner), is_inline
             body = await run_by_cost(self._node.world.workers, cost, self._encode, *arguments)
             return node, await self._node.calls.call(node, method, body, deadline)
 
         await self.confirm_replicas(target)
+        if self.inline_steps.left and _is_small(target, request):
+            await self.wait_for_index(target.owner)
+            is_weak = self.consistency == "weak"
+            if is_weak or self._is_readable_here(target.owner):
+                with suppress(Abandoned, CallerError), self.inline_steps.spend():  # the leader's workers take over
+                    return await attempt(self._node.id, self.deadline, "weak" if is_weak else "strong", is_inline=True)
+        self.inline_steps.end()
         try:
             return await self.read_with_memory_retries(target.owner, attempt)
         except StaleSchema:
@@ -165,7 +201,12 @@ class GroupReader:
         return await self.read(owner, attempt)
 
     def _encode(
-        self, target: OwnedShards, request: PointRequest, consistency: str, confirmed: messages.ConfirmedIndex | None
+        self,
+        target: OwnedShards,
+        request: PointRequest,
+        consistency: str,
+        confirmed: messages.ConfirmedIndex | None,
+        is_inline: bool,
     ) -> bytes:
         message = messages.ReadPoints(
             group=target.owner,
@@ -177,6 +218,18 @@ class GroupReader:
             client=self._client,
             confirmed=confirmed,
             coordinator=self._node.id,
+            is_inline=is_inline,
             buffers=[codec.encode_request(request)],
         )
         return bytes(encode_body(message))
+
+
+def _device_count(request: PointRequest) -> int:
+    return sum([len(part.devices) for part in request.parts])
+
+
+def _is_small(target: OwnedShards, request: PointRequest) -> bool:
+    """Return whether a read may take only a few milliseconds."""
+    if isinstance(request, RunFragment) or request.parts[0].is_whole_database:
+        return False
+    return len(target.shards) * _device_count(request) <= INLINE_PIECES_MAX

@@ -13,6 +13,7 @@ from msgspec import structs
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.read.group_reader import OwnedShards
 from iotdb_cluster.coordinator.read.routing import RoutingContext, UnreadShards
 from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory, ShardRoute
 from iotdb_cluster.query.aggregation.device_states import StatesByKind, merge_responses
@@ -36,7 +37,9 @@ from iotdb_cluster.query.requests import (
 from iotdb_cluster.runtime.world import Pool
 
 type Routes = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
-type Division = list[tuple[Any, DeviceSubset]]  # each target of the transport, with the devices that it may hold
+type Division = list[
+    tuple[OwnedShards, DeviceSubset]
+]  # each target of the transport, with the devices that it may hold
 
 ROUTED_INLINE_MAX = tunable(10_000, tests=(2,))  # up to this many devices are routed on the event loop
 PART_WEIGHT = 50  # the cost of routing a part, in devices

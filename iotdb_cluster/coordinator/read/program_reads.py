@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 
 import numpy as np
 
@@ -35,7 +35,7 @@ _Shards = list[tuple[int, SlotLocation]]  # their keys and locations, in the ord
 class RoundNeeded(Exception):
     """Raised if the replicas of some `groups` need a read barrier, after which the program must be bound again."""
 
-    def __init__(self, groups: set[int]) -> None:
+    def __init__(self, groups: Sequence[int]) -> None:
         self.groups = groups
 
 
@@ -97,11 +97,15 @@ class ProgramReads:
             if shards := [(key, location_of(slot)) for key, slot in listed]:
                 groups.update([location.group for _, location in shards])
                 routes.append((members, shards))
+        self.require_current(groups)
+        return routes
+
+    def require_current(self, groups: Set[int]) -> None:
+        """Raise unless this node's replicas of some groups may be read now."""
         if not groups <= self._node.driver.groups.keys():
             raise NotAProgram
-        if self._node.settings.consistency != "weak" and not all(map(self._indexes.is_current, groups)):
-            raise RoundNeeded(groups)
-        return routes
+        if unconfirmed := self._indexes.unconfirmed(groups):
+            raise RoundNeeded(unconfirmed)
 
     def _open(self, schema: SchemaVersion, key: int, location: SlotLocation) -> ShardReader | None:
         data = self._node.machines[location.group].data

@@ -18,12 +18,10 @@ from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
-from iotdb_cluster.runtime.turns import TurnGate
 
 logger = logging.getLogger(__name__)
 
 ROUNDS_MAX = 2  # a second one is needed if the first reveals a shard in another group
-TURN_MS = 2  # of programs in one turn of the event loop, after which writes get theirs
 
 type ProgramCall = Callable[[ProgramReads], tuple[ResultHeader, RowBatch]]
 """Binds a statement to the node's present state and runs it."""
@@ -35,7 +33,6 @@ class ProgramRunner:
     def __init__(self, services: ReadServices) -> None:
         self._node = services.node
         self._catalog = services.catalog
-        self.gate = TurnGate(self._node.world.clock.monotonic_ms, TURN_MS)
         self._slow = SlowShapes()
 
     async def run(
@@ -45,21 +42,31 @@ class ProgramRunner:
 
         A `shape` that has read too much, or returned more than `rows_max` rows, is not tried for a while.
         """
-        if not self._node.clock.confirmed.is_set() or self._slow.should_skip(shape):
+
+        def whole_result(reads: ProgramReads) -> BufferedResult:
+            header, rows = call(reads)
+            if len(rows) > rows_max:
+                raise Abandoned
+            rows_read.local += reads.rows_read
+            return BufferedResult(header, rows)
+
+        return await self.attempt(whole_result, shape, indexes)
+
+    async def attempt[T](self, call: Callable[[ProgramReads], T], shape: Hashable, indexes: ReadIndexes) -> T | None:
+        """Return what a function computes from this node's replicas, or None if it fails for any reason."""
+        node = self._node
+        if not node.clock.confirmed.is_set() or self._slow.should_skip(shape):
             return None
-        reads = ProgramReads(self._node, self._catalog, indexes)
+        work = partial(self._run_in_account, call, ProgramReads(node, self._catalog, indexes))
         try:
             for _ in range(ROUNDS_MAX + 1):
                 try:
-                    header, rows = await self.gate.run(partial(self._run_inline, call, reads))
+                    result = await node.run_inline(work)
                 except RoundNeeded as needed:
                     await indexes.wait_until_current(needed.groups)
                 else:
-                    if len(rows) > rows_max:
-                        raise Abandoned
                     self._slow.record_success(shape)
-                    rows_read.local += reads.rows_read
-                    return BufferedResult(header, rows)
+                    return result
         except Abandoned:
             self._slow.record_failure(shape)
         except SystemFault as fault:
@@ -68,10 +75,9 @@ class ProgramRunner:
             return None
         return None
 
-    def _run_inline(self, call: ProgramCall, reads: ProgramReads) -> tuple[ResultHeader, RowBatch]:
-        node = self._node
-        account = MemoryAccount(node.query_budget, node.settings)
+    def _run_in_account[T](self, call: Callable[[ProgramReads], T], reads: ProgramReads) -> T:
+        account = MemoryAccount(self._node.query_budget, self._node.settings)
         try:
-            return node.world.workers.inline(partial(account.run, call, reads))
+            return account.run(call, reads)
         finally:
             account.close()

@@ -27,7 +27,6 @@ from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.coordinator.read.into_loads import IntoLoad
-from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.coordinator.read.query_costs import QueryCosts
@@ -35,8 +34,10 @@ from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.coordinator.read.query_queue import CLIENT_GRANTS, QUANTUM_MS, QueryQueue, is_much_cheaper
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
+from iotdb_cluster.coordinator.read.result_cache import ResultCache, result_key
 from iotdb_cluster.coordinator.read.series_listing import SeriesListing
 from iotdb_cluster.coordinator.read.slow_queries import SlowQueryLog
+from iotdb_cluster.coordinator.read.slow_shapes import SlowShapes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads, advance
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics, statement_key
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
@@ -61,6 +62,7 @@ from iotdb_cluster.query.requests import (
     Write,
 )
 from iotdb_cluster.rpc.handler import Deferred, ResultHeader, ResultSet, Session
+from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.runtime.offload import (
     INLINE_ITEMS_MAX,
     INLINE_STATEMENT_CHARS_MAX,
@@ -78,6 +80,7 @@ _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
+BRIEF_STEPS_MAX = 16  # steps and reads that a query may run on the event loop, although their cost is unknown
 TRIAL_MS_MIN = 1_000  # a trial lasts this long, ...
 TRIAL_FACTOR = 4  # ... or this many times as long as the query is expected to run
 _SHORTAGE_BACKOFF = Backoff(first_ms=100, longest_ms=800)
@@ -85,6 +88,7 @@ _REPLAN_BACKOFF = Backoff(first_ms=40, longest_ms=160)
 # Processing the results of these requests may take long, so it runs on a worker thread.
 HEAVY_REQUESTS = (Concurrent, Pull, MatchSets, ListTableDevices, ListLiveDevices, Scan, Aggregate)
 RESERVED_INLINE_BYTES = 256 * KIB  # a query that holds more runs all its steps on a worker thread
+RESERVED_BRIEF_BYTES = 1_024 * KIB  # the same for steps that can be abandoned
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +127,7 @@ class RowSource(Protocol):
 type QueryStarter = Callable[["QueryStepRunner"], Awaitable[tuple[RowSource, RowBatch]]]
 """A function that plans a query and reads its first rows. It is called again, with a new runner, if data moved."""
 type LocalStarter = Callable[[ReadIndexes], Awaitable[BufferedResult | None]]
-"""A function that returns the whole result of a query from the fast path, or None."""
+"""A function that returns the whole result of a query's program, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +156,8 @@ class QueryExecutor:
         self._services = services
         self.programs = ProgramRunner(services)
         self._tree_programs = TreePrograms(services, self.programs)
-        self.local = LocalQueries(services, self.programs.gate)
+        self._results = ResultCache()
+        self._long_shapes = SlowShapes()  # whose brief attempts have failed
         self._running: dict[int, ActiveQuery] = {}
         self._closing_tasks: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
@@ -198,7 +203,7 @@ class QueryExecutor:
     # --- running ------------------------------------------------------------------------------------------------------
 
     async def execute(self, call: StatementCall, statement: Statement) -> ResultSet:
-        """Plan a query and read its first rows, on the fast path if possible. The client fetches the remaining rows."""
+        """Plan a query and read its first rows, as a program if possible. The client fetches the remaining rows."""
         is_resendable = isinstance(statement, Query) and statement.into and call.session.delivery is not None
         if is_resendable and call.around_write is None and self.protect_insert and not call.session.is_trial:
             with self.protect_insert(call) as around_write:
@@ -211,18 +216,16 @@ class QueryExecutor:
         try:
             if indexes is not None and isinstance(statement, Query) and self.may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
-                result = await self._tree_programs.try_execute(
-                    statement, context, call.fetch_rows, indexes, call.rows_read
-                )
-                result = result or await self.local.try_execute(
+                key = result_key(call.text, context, call.fetch_rows)
+                result = await self._results.find(self._services.node, key, statement, indexes)
+                result = result or await self._tree_programs.try_execute(
                     call.text, statement, context, call.fetch_rows, indexes, call.rows_read
                 )
                 if result is not None:
                     self._record_local(call, clock.monotonic_ms() - began_ms, result.rows)
                     return result
-            return await self._execute(
-                call, statement, deadline, timeout_ms, partial(self._start, call, statement), indexes
-            )
+            start = partial(self._start, call, statement)
+            return await self._execute(call, statement, deadline, timeout_ms, start, indexes, indexes is not None)
         finally:
             self.latencies.add(clock.monotonic_ms() - began_ms)
 
@@ -256,7 +259,7 @@ class QueryExecutor:
                 if result is not None:
                     self._record_local(call, deadline.elapsed_ms, result.rows)
                     return result
-            return await self._execute(call, Statement(), deadline, timeout_ms, start, indexes)
+            return await self._execute(call, Statement(), deadline, timeout_ms, start, indexes, try_locally is not None)
         finally:
             self.latencies.add(deadline.elapsed_ms)
 
@@ -307,7 +310,8 @@ class QueryExecutor:
         recorder, transport.recorder = transport.recorder, None
         dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
         if dependencies is not None:
-            self.local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
+            key = result_key(call.text, context, call.fetch_rows)
+            self._results.add(key, statement, dependencies, result_header(plan.header), first)
         return _PlanRows(plan, runner), first
 
     def _calls_of(self, client: tuple[str, str]) -> int:
@@ -331,6 +335,7 @@ class QueryExecutor:
         timeout_ms: int,
         start: QueryStarter,
         indexes: ReadIndexes | None,
+        may_be_brief: bool,
     ) -> QueryResult:
         """Run a query on the distributed path, where it can be listed, killed and, until its first rows, restarted."""
         entry = self._register(call, timeout_ms)
@@ -344,6 +349,8 @@ class QueryExecutor:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, text, deadline.waits)
         try:
             with self._scheduling(call, statement, entry):
+                may_be_brief = may_be_brief and not entry.is_costly and self.may_run_locally(call)
+                entry.is_brief = may_be_brief and not self._long_shapes.should_skip(entry.cost_key)
                 runner, (source, first) = await self._start_with_retries(statement, entry, deadline, start)
             result = QueryResult(self, source, runner, entry, first)
         except BaseException as error:
@@ -414,8 +421,13 @@ class QueryExecutor:
         await self._services.node.confirm_clock()
         replans = shortages = 0
         while True:
+            is_brief, entry.is_brief = entry.is_brief, False
             try:
-                return await self._attempt(statement, entry, deadline, start)
+                return await self._attempt(statement, entry, deadline, start, is_brief)
+            except Abandoned:
+                if is_brief:
+                    continue
+                raise
             except (Moved, StaleSchema, QueryInterrupted) as refusal:
                 replans += 1
                 if replans == REPLANS_MAX or deadline.passed:
@@ -447,6 +459,7 @@ class QueryExecutor:
         entry: ActiveQuery,
         deadline: Deadline,
         start: Callable[[QueryStepRunner], Awaitable[T]],
+        is_brief: bool,
     ) -> tuple[QueryStepRunner, T]:
         session, node = entry.session, self._services.node
         # A query of 0.12 is denied if it matches unreadable series, so its matches must include them.
@@ -460,6 +473,8 @@ class QueryExecutor:
         account.is_tentative = entry.is_restartable
         entry.started_ms = self.now_ms()
         runner = QueryStepRunner(self._world, reads, entry, statement, deadline, account)
+        inline = reads.inline_steps
+        inline.left = BRIEF_STEPS_MAX if is_brief else 0
         try:
             await runner.with_timeout(reads.begin)
             result = await start(runner)
@@ -468,6 +483,9 @@ class QueryExecutor:
             raise
         finally:
             self.queue.release(entry)
+            if is_brief:
+                (self._long_shapes.record_success if inline.left else self._long_shapes.record_failure)(entry.cost_key)
+            inline.end()  # a step that is abandoned needs a restart
         entry.resume()  # a preemption may have come too late
         entry.forbid_restart()
         return runner, result
@@ -517,6 +535,7 @@ class QueryStepRunner:
         self._deadline = deadline
         self.account = account
         self._privileges = QueryPrivileges(reads.auth, entry.session.user, entry.session.dialect, statement)
+        self._has_inline_steps = isinstance(statement, Query)  # those of tables may call DuckDB
         self.release: Callable[[], Awaitable[None]] | None = None  # frees memory that the account does not count
 
     @property
@@ -630,7 +649,11 @@ class QueryStepRunner:
         """Run one step: on a worker if its `cost` is high, or if the query holds enough rows to make any step long."""
         if submit is not None:
             return await submit(partial(self.account.run, advance, steps, result))
-        cost = max(cost, self.account.reserved_bytes / RESERVED_INLINE_BYTES)
+        inline, reserved = self.reads.inline_steps, self.account.reserved_bytes
+        cost = max(cost, reserved / RESERVED_INLINE_BYTES)
+        if inline.left and self._has_inline_steps and not fits_inline(cost) and reserved <= RESERVED_BRIEF_BYTES:
+            with inline.spend():
+                return await self.reads.node.run_inline(partial(self.account.run, advance, steps, result))
         return await run_by_cost(self._world.workers, cost, self.account.run, advance, steps, result, pool=Pool.LONG)
 
     async def _check_privileges(self, paths: Iterable[str]) -> None:
@@ -638,6 +661,11 @@ class QueryStepRunner:
         for path in paths:
             self._privileges.require(path)
             await turn.spend()
+
+
+def only_reads_points(statement: Statement) -> bool:
+    """Return whether the statement is a SELECT without INTO."""
+    return isinstance(statement, Query) and not statement.into
 
 
 def _has_calendar_windows(statement: Statement) -> bool:
@@ -714,12 +742,12 @@ class QueryResult:
         if self._source is None:
             return None
         batch, self._first = self._first, None
-        if batch is None:
+        if batch is None and not self._source.ended:
             batch = await self._next(self._source, rows)
-        check(len(batch) <= rows, "%d rows were returned for a fetch of %d", len(batch), rows)
-        if not len(batch):
+        if batch is None or not len(batch):
             await self.close()
             return None
+        check(len(batch) <= rows, "%d rows were returned for a fetch of %d", len(batch), rows)
         self._entry.rows += len(batch)
         return batch
 

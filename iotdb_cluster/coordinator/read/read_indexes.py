@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from iotdb_cluster.cluster.replicas import NodeContext, has_applied, local_replica, wait_until_current
 from iotdb_cluster.cluster.transport.messages import READ_INDEX, ConfirmedIndex, GroupRequest
@@ -41,6 +41,12 @@ class ReadIndexes:
         self._known[group_id] = ConfirmedIndex(group.generation, group.applied)
         return True
 
+    def unconfirmed(self, group_ids: Iterable[int]) -> list[int]:
+        """Return the groups that need a barrier before the statement reads this node's replicas of them."""
+        if self._node.settings.consistency == "weak":
+            return []
+        return [group_id for group_id in group_ids if not self.is_current(group_id)]
+
     async def wait_until_current(self, group_ids: Collection[int]) -> None:
         """Bring this node's replicas of some groups up to date, in one round. Raises CallerError."""
         node = self._node
@@ -54,8 +60,6 @@ class ReadIndexes:
     def request_all(self) -> None:
         """Request the indexes of the data groups in the background, before it is known which ones will be read."""
         node, state = self._node, self._node.meta.state
-        if node.settings.consistency != "strong":
-            return
         replicated = [record.id for record in state.groups if len(record.nodes) > 1 and record.id not in self._known]
         local = [group_id for group_id in replicated if node.leaders.leader(group_id)]
         asks_leaders = len(replicated) - len(local) <= REMOTE_GROUPS_MAX and not node.settings.leader_lease

@@ -121,6 +121,7 @@ class RemoteCursor:
     async def _pull_once(self) -> RowBatch | None:
         node, cursor_id = self.cursor or await self.open()
         context = self._context
+        context.group_reader.inline_steps.end()
         request = messages.CursorId(cursor_id, context.node.id)
         response = await context.node.calls.call(node, messages.SCAN_PULL, request, context.group_reader.deadline)
         return await self._decode(response)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import count
@@ -26,9 +25,8 @@ from iotdb_cluster.query.metadata.schema_reads import SchemaRead
 from iotdb_cluster.query.operators.basic import TEXT_STREAMS_MAX
 from iotdb_cluster.query.requests import OpenScan, PointRequest, SingleRead
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, run_by_cost
-from iotdb_cluster.runtime.tasks import gather_all
-from iotdb_cluster.runtime.turns import next_turn
+from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
+from iotdb_cluster.runtime.tasks import concurrently, gather_all
 from iotdb_cluster.runtime.world import Pool
 
 PARTS_INLINE_MAX = tunable(50, tests=(1,))  # responses with more parts are decoded on a worker
@@ -56,6 +54,7 @@ class RemoteTransport:
         self.recorder: DependencyRecorder | None = None  # set while the result may still be cached
 
     async def read_schemas[T](self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
+        """Run a schema read in each database, and return the results in the same order."""
         by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
         for database in databases:
             location = self._catalog.schema_location(database)
@@ -73,11 +72,13 @@ class RemoteTransport:
             received = await self._group_reader.read_nearby(owner, attempt)
             responses.update(zip([item[0] for item in items], received, strict=True))
 
-        await asyncio.gather(*map(call, by_owner, by_owner.values()))
+        await concurrently(map(call, by_owner, by_owner.values()))
         values = [self._accept(database, responses[database.id]) for database in databases]
         cost = sum(map(len, values)) / read.decoded_inline_bytes
+        if not fits_inline(cost):
+            self._group_reader.inline_steps.end()
         return await run_by_cost(
-            self.workers, cost, lambda: list(map(read.decode, interruptible(values))), pool=Pool.LONG
+            self._node.world.workers, cost, lambda: list(map(read.decode, interruptible(values))), pool=Pool.LONG
         )
 
     def _accept(self, database: DatabaseRef, response: SchemaResponse) -> Raw:
@@ -90,9 +91,11 @@ class RemoteTransport:
         return response.value
 
     def directory(self, database_id: int) -> ShardDirectory:
+        """Return the shards of a database whose schema was read."""
         return self._databases[database_id].directory
 
     def targets(self, database_id: int, route: ShardRoute) -> list[OwnedShards]:
+        """Split the shards of a non-empty route into targets that one call each can read."""
         by_owner: dict[int, list[tuple[int, int, int]]] = {}
         owner_of = self._node.meta.state.table.owner
         for key, slot in route.shards:
@@ -113,9 +116,10 @@ class RemoteTransport:
     async def read_points[T](
         self, calls: Sequence[tuple[OwnedShards, SingleRead]], merge: Callable[[list[Any]], T]
     ) -> T:
+        """Execute the calls, of which there may be none, and return `merge` of their results."""
         await self._record_versions(calls)
-        sent = await asyncio.gather(
-            *(self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls)
+        sent = await concurrently(
+            self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls
         )
         responses = [(request, response) for (_, request), (_, response) in zip(calls, sent, strict=True)]
 
@@ -126,9 +130,10 @@ class RemoteTransport:
         copied_bytes = 0 if len(calls) == 1 else sum(len(response) for _, response in responses)
         parts = sum(len(request.parts) for _, request in calls)
         cost = max(copied_bytes / INLINE_MESSAGE_BYTES_MAX, parts / PARTS_INLINE_MAX)
-        return await run_by_cost(self.workers, cost, decode_and_merge, pool=Pool.LONG)
+        return await run_by_cost(self._node.world.workers, cost, decode_and_merge, pool=Pool.LONG)
 
     async def open_cursors(self, calls: Sequence[tuple[OwnedShards, OpenScan]]) -> list[int]:
+        """Open a cursor for each call, and return their ids."""
         await self._record_versions(calls)
         context = ScanContext(self._node, self._catalog, self._group_reader, self.counters)
         cursors = {next(self._cursor_ids): RemoteCursor(context, target, request) for target, request in calls}
@@ -136,11 +141,13 @@ class RemoteTransport:
         types = (item.type for _, request in calls for part in request.parts for item in part.measurements)
         pulls_all = len(calls) <= TEXT_STREAMS_MAX or DataType.TEXT not in types  # as the scan is about to do
         begin = RemoteCursor.start if pulls_all else RemoteCursor.open
-        await gather_all(map(begin, cursors.values()))  # wait for all, so `close` sees each
+        # After an error, wait for the others, so that `close` sees each.
+        await (gather_all if len(cursors) > 1 else concurrently)(map(begin, cursors.values()))
         return list(cursors)
 
     async def pull(self, cursors: Sequence[int]) -> list[RowBatch | None]:
-        batches = await asyncio.gather(*(self._cursors[cursor].pull() for cursor in cursors))
+        """Return the next batch of each cursor, or None at its end."""
+        batches = await concurrently(self._cursors[cursor].pull() for cursor in cursors)
         self.counters["rows_read"] += sum(map(len, filter(None, batches)))
         return batches
 
@@ -150,10 +157,3 @@ class RemoteTransport:
     async def close(self) -> None:
         if self._cursors:
             await self.close_cursors(list(self._cursors))
-
-    @property
-    def workers(self) -> Offloader:
-        return self._node.world.workers
-
-    async def pause(self) -> None:
-        await next_turn()

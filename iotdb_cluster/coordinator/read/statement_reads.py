@@ -19,17 +19,18 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.access.loads import RecordedLoad
+from iotdb_cluster.coordinator.read import point_routing, schema_routing
 from iotdb_cluster.coordinator.read.announced_addresses import client_address
 from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
 from iotdb_cluster.coordinator.read.node_listings import collect_listing
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_transport import RemoteTransport
-from iotdb_cluster.coordinator.read.router import HANDLERS
 from iotdb_cluster.coordinator.read.routing import RoutingContext
 from iotdb_cluster.coordinator.read.statement_statistics import list_statements
 from iotdb_cluster.coordinator.read.table_listings import TableListings, list_live_devices, list_table_devices
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query import requests
 from iotdb_cluster.query.requests import (
     ClusterInfo,
     DescribeCluster,
@@ -58,6 +59,29 @@ from iotdb_cluster.sql.times import too_deep
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
 TABLE_LISTINGS_MAX = 4_096
 LIVENESS_TIMEOUT_MS = 1_000  # a node that does not respond within this time is shown as unknown
+# The requests that are divided among databases and shards.
+_ROUTED: dict[type, Callable[[RoutingContext, Any], Awaitable[Any]]] = {
+    requests.ReadPages: point_routing.read_pages,
+    requests.OpenScan: point_routing.open_scan,
+    requests.RunFragment: point_routing.run_fragment,
+    requests.Aggregate: point_routing.aggregate,
+    requests.Latest: point_routing.latest,
+    requests.Pull: point_routing.pull,
+    requests.CloseScan: point_routing.close_scan,
+    requests.FindPartitions: point_routing.find_partitions,
+    requests.ReadCounters: point_routing.read_counters,
+    requests.MatchSeries: schema_routing.match_series,
+    requests.MatchSets: schema_routing.match_sets,
+    requests.DescribeSeries: schema_routing.describe_series,
+    requests.CountSeries: schema_routing.count_series,
+    requests.MatchDevices: schema_routing.match_devices,
+    requests.CountDevices: schema_routing.count_devices,
+    requests.MatchChildren: schema_routing.match_children,
+    requests.CountNodes: schema_routing.count_nodes,
+    requests.ListDatabases: schema_routing.list_databases,
+    requests.ListTtls: schema_routing.list_ttls,
+    requests.IsTag: schema_routing.is_tag,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +122,7 @@ class StatementReads:
         self.node = services.node
         self.load: RecordedLoad | None = None  # the writes of a SELECT INTO belong to it
         self._group_reader = GroupReader(services.node, deadline, client, indexes)
+        self.inline_steps = self._group_reader.inline_steps
         self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
         self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
 
@@ -118,7 +143,9 @@ class StatementReads:
         """Bring this node's replica of meta up to date, as far as the consistency level demands."""
         consistency = self._group_reader.consistency
         if self._indexes is not None:
-            self._indexes.request_all()
+            configured = self.node.settings.consistency
+            if configured == "strong" or (configured == "mid" and self.inline_steps.left):
+                self._indexes.request_all()
             if self._indexes.is_current(META_GROUP):
                 return
         if consistency != "weak":
@@ -135,7 +162,7 @@ class StatementReads:
 
     async def execute(self, request: Request) -> Any:
         """Return the result of a request. If slots have moved, it is sent again. Raises CallerError."""
-        handler = HANDLERS.get(type(request))
+        handler = _ROUTED.get(type(request))
         attempt = partial(self._serve, request) if handler is None else partial(handler, self.routing, request)
         return await self._services.catalog.retry_on_move(attempt, self._group_reader.deadline)
 
@@ -144,7 +171,7 @@ class StatementReads:
         await self.transport.close()
 
     async def _serve(self, request: Request) -> Any:
-        """Serve a request that needs the node's services, which the fast path lacks."""
+        """Serve a request that needs the node's services."""
         services, deadline = self._services, self._group_reader.deadline
         match request:
             case ListTableDevices():

@@ -89,7 +89,7 @@ def statement_key(session: Session, text: str) -> tuple[str, str | None, str]:
 
 @dataclass(slots=True)
 class RowsRead:
-    """The rows that all attempts of one query have read, on the fast path and through remote transports."""
+    """The rows that all attempts of one query have read, as a program and on the distributed path."""
 
     local: int = 0
     remote: list[Counter[str]] = field(default_factory=list)

@@ -1,32 +1,37 @@
-"""Runs the tree's queries of one device as programs, which are compiled once for each shape and measurement set."""
+"""Runs the tree's queries of a few devices as programs. Those of one are compiled once for each shape and series."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Literal
+
+from msgspec import structs
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MIN, KIB, MIB
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, KIB, MIB
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, result_header
 from iotdb_cluster.coordinator.read.dependencies import SchemaVersion
 from iotdb_cluster.coordinator.read.program_reads import ProgramReads
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
-from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
+from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, statement_shape
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.query import PlanHeader, QueryContext
 from iotdb_cluster.query.metadata.schema_reads import FindSeries
 from iotdb_cluster.query.operators.flat import PLACEHOLDER
 from iotdb_cluster.query.planner.choice import dialect_for
-from iotdb_cluster.query.planner.programs import DeviceQuery, TreeProgram, device_query
-from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram
+from iotdb_cluster.query.planner.programs import DeviceQuery, TreeProgram, device_query, is_reusable, may_flatten
+from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program
 from iotdb_cluster.query.requests import MatchSeries, SeriesInfo
 from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.names import display_path
 
@@ -34,6 +39,7 @@ PROGRAMS_BYTES_MAX = 8 * MIB
 PROGRAM_BYTES = 4 * KIB  # the estimated memory of a program, ...
 COLUMN_BYTES = KIB  # ... of each of its columns, ...
 CHAR_BYTES = 50  # ... and of each character of its query
+_PATH = attrgetter("path")
 
 
 class TreePrograms:
@@ -48,62 +54,116 @@ class TreePrograms:
         )
 
     async def try_execute(
-        self, query: Query, context: QueryContext, rows_max: int, indexes: ReadIndexes, rows_read: RowsRead
+        self, text: str, query: Query, context: QueryContext, rows_max: int, indexes: ReadIndexes, rows_read: RowsRead
     ) -> BufferedResult | None:
         """Return the whole result of a query, or None if it needs the distributed path."""
-        if (parts := device_query(query)) is None:
+        if not may_flatten(query):
             return None
-        call = partial(self._run, query, parts, context)
-        return await self._runner.run(call, (context.user, parts.shape), rows_max, indexes, rows_read)
+        shape = context.user, statement_shape(text, is_table_sql=False)
+        return await self._runner.run(partial(self._run, query, context), shape, rows_max, indexes, rows_read)
 
-    def _run(
-        self, query: Query, parts: DeviceQuery, context: QueryContext, reads: ProgramReads
-    ) -> tuple[ResultHeader, RowBatch]:
-        node, device, dialect = self._node, parts.device, context.dialect
-        if (database := node.meta.state.live_database_of(device)) is None:
+    def _run(self, query: Query, context: QueryContext, reads: ProgramReads) -> tuple[ResultHeader, RowBatch]:
+        parts = device_query(query)
+        if parts is not None and (database := self._node.meta.state.live_database_of(parts.device)) is not None:
+            schema = reads.schema(database_ref(database))
+            if (program := self._shared_program(query, parts, context, schema)) is not None:
+                shown = display_path(parts.device) if context.dialect.backquoted_names else parts.device
+                read = self._reader(query, context, program, parts.device, schema, reads)
+                return _header(program.header, shown), program.run(query.grouping, parts.low, parts.high, shown, read)
+        return self._run_once(query, context, reads)
+
+    def _run_once(self, query: Query, context: QueryContext, reads: ProgramReads) -> tuple[ResultHeader, RowBatch]:
+        """Compile a query as it is, and run it. Its series must be in one database."""
+        schemas: list[SchemaVersion] = []
+
+        def match(request: MatchSeries) -> list[list[SeriesInfo]]:
+            database = self._node.meta.state.live_database_of(request.patterns[0])
+            if (
+                database is None
+                or schemas
+                or not all(each.startswith(f"{database.path}.") for each in request.patterns)
+            ):
+                raise NotAProgram
+            schemas.append(reads.schema(database_ref(database)))
+            return self._match(schemas[0], request.patterns, request.exact)
+
+        try:
+            program = TreeProgram(query, context, match)
+        except NotAProgram:
+            raise Abandoned from None  # it was planned in vain, so its shape is tried less often
+        if any(PLACEHOLDER in path for path in program.paths):
             raise NotAProgram
-        schema = reads.schema(database_ref(database))
-        if not dialect.exact_patterns and schema.tree.has_devices_below(device):  # its paths are prefixes
-            raise NotAProgram
-        program = self._program(query, parts, context, schema)
-        auth = node.meta.state.auth
+        read = self._reader(query, context, program, PLACEHOLDER, schemas[0], reads)
+        return result_header(program.header), program.run(query.grouping, INT64_MIN, INT64_MAX, PLACEHOLDER, read)
+
+    def _reader(
+        self,
+        query: Query,
+        context: QueryContext,
+        program: TreeProgram,
+        device: str,
+        schema: SchemaVersion,
+        reads: ProgramReads,
+    ) -> Callable[[Program], RowBatch]:
+        """Check the user's privileges, and return a function that reads with `device` in place of the placeholder."""
+        node, auth = self._node, self._node.meta.state.auth
         if context.user != auth.administrator and not all(
-            auth.permits(context.user, query.operation, f"{device}.{name}") for name in program.names
+            auth.permits(context.user, query.operation, path.replace(PLACEHOLDER, device)) for path in program.paths
         ):
             raise NotAProgram
-        shown = display_path(device) if dialect.backquoted_names else device
-        visible_from = node.valid_from(context.now_ms, node.ttl_of(schema.database)(device))
-        return _header(program.header, shown), reads.run(schema, program.bind(parts, shown, visible_from))
+        ttl_of = node.ttl_of(schema.database)
 
-    def _program(self, query: Query, parts: DeviceQuery, context: QueryContext, schema: SchemaVersion) -> TreeProgram:
+        def read(own: Program) -> RowBatch:
+            if own.devices[0] == PLACEHOLDER:
+                own.devices = (device,)
+            own.low = max(own.low, node.valid_from(context.now_ms, ttl_of(own.devices[0])))
+            return reads.run(schema, own)
+
+        return read
+
+    def _shared_program(
+        self, query: Query, parts: DeviceQuery, context: QueryContext, schema: SchemaVersion
+    ) -> TreeProgram | None:
+        """Return the program of a query's shape for all devices with the same series, if there is one."""
+        if not context.dialect.exact_patterns and schema.tree.has_devices_below(parts.device):  # its paths are prefixes
+            return None
         series = schema.tree.measurements(parts.device)  # a set that only one device has is edited in place
-        settings = dialect_for(query, context.dialect), context.zone, context.series_max
-        key = parts.shape, id(series), series.digest, settings
+        dialect = dialect_for(query, context.dialect)
+        key = parts.shape, id(series), series.digest, dialect, context.zone, context.series_max
         if (program := self._programs.get(key)) is None:
-            size = PROGRAM_BYTES + CHAR_BYTES * len(repr(parts.shape))
-            try:
-                program = TreeProgram(query, parts.shape, context, partial(self._match, schema, parts.device))
-                size += COLUMN_BYTES * (len(program.header.columns) + len(program.names))
-            except NotAProgram, CallerError:
-                program = "none"
+            size, program = PROGRAM_BYTES + CHAR_BYTES * len(repr(parts.shape)), "none"
+            if is_reusable(parts.shape):
+                with suppress(NotAProgram, CallerError):
+                    match = partial(self._match_placeholder, schema, parts.device)
+                    program = TreeProgram(parts.shape, replace(context, dialect=dialect), match)
+                    size += COLUMN_BYTES * (len(program.header.columns) + len(program.paths))
             self._programs.put(key, program, size)
-        if isinstance(program, str):
-            raise NotAProgram
-        return program
+        return None if isinstance(program, str) else program
 
-    def _match(self, schema: SchemaVersion, device: str, request: MatchSeries) -> list[list[SeriesInfo]]:
+    def _match_placeholder(self, schema: SchemaVersion, device: str, request: MatchSeries) -> list[list[SeriesInfo]]:
         patterns = tuple(device + pattern.removeprefix(PLACEHOLDER) for pattern in request.patterns)
-        read = FindSeries(patterns, SERIES_MAX + 1, exact=request.exact)
+        matches = self._match(schema, patterns, request.exact)
+        if any(series.device != device for each in matches for series in each):
+            raise NotAProgram
+        return [list(map(_of_placeholder, each)) for each in matches]
+
+    def _match(self, schema: SchemaVersion, patterns: tuple[str, ...], exact: bool) -> list[list[SeriesInfo]]:
+        read = FindSeries(patterns, SERIES_MAX + 1, exact=exact)
         if not read.is_quick(schema.tree, ""):
             raise NotAProgram
         matches = read.run(schema.tree, "")
-        if sum(map(len, matches)) > SERIES_MAX or any(series.device != device for each in matches for series in each):
+        if sum(map(len, matches)) > SERIES_MAX:
             raise NotAProgram
-        return [[self._catalog.series_info(schema.database, series, INT64_MIN) for series in each] for each in matches]
+        describe = partial(self._catalog.series_info, schema.database)
+        return [sorted([describe(series, INT64_MIN) for series in each], key=_PATH) for each in matches]
+
+
+def _of_placeholder(series: SeriesInfo) -> SeriesInfo:
+    return structs.replace(series, path=f"{PLACEHOLDER}.{series.measurement}", tags=(), attributes=())
 
 
 def _header(header: PlanHeader, device: str) -> ResultHeader:
     """Return the header of a program's result, with a device in place of the placeholder."""
     columns = tuple([name.replace(PLACEHOLDER, device) for name in header.columns])
     index = header.name_index and {name.replace(PLACEHOLDER, device): at for name, at in header.name_index.items()}
-    return result_header(replace(header, columns=columns, name_index=index))
+    return result_header(header, columns, index)

@@ -72,6 +72,8 @@ class EnginePool:
 
     async def load(self) -> None:
         """Import DuckDB and the query modules on a worker, so that later imports do not block the event loop."""
+        if self._is_loaded:
+            return
         async with self._loading:
             if not self._is_loaded:
                 await self._node.world.workers.run(self._load, pool=Pool.ENGINE)

@@ -20,7 +20,7 @@ from iotdb_cluster.common.limits import KIB, MIB, SMALL_QUERY_DIVISOR, STATEMENT
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.active_query import Requeue
-from iotdb_cluster.coordinator.read.local_queries import LocalStatement
+from iotdb_cluster.coordinator.read.program_reads import ProgramReads
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, RowSource, StatementCall
 from iotdb_cluster.coordinator.read.query_queue import RESERVE_GRANT_BYTES
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
@@ -28,6 +28,7 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.table_queries.engine_pool import EngineLease, EnginePool
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.first_fill import ViewFilling, fill_deadline, wait_for_fill
+from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
@@ -35,7 +36,6 @@ from iotdb_cluster.rpc.prepared import PreparedText
 from iotdb_cluster.runtime.native_calls import NativeCalls
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.granted_devices import granted_in
 
@@ -181,19 +181,14 @@ class TableQueries:
         now_ms = self._node.world.clock.wall_ms()
         parameters = [BoundParameter(oid, None) for oid in oids]
 
-        def from_cached_plan() -> Steps[QueryDescription]:
-            yield from ()
+        def from_cached_plan(reads: ProgramReads) -> QueryDescription:
+            reads.require_current({META_GROUP})
             return describe(call.text, *self._postgres_context(call, session, parameters, now_ms))
 
         if self._queries.may_run_locally(call) and len(oids) <= INLINE_ITEMS_MAX:
-            user, dialect = call.session.user, call.session.dialect
-            local = LocalStatement(
-                f"DESCRIBE {call.text}", Statement(), user, dialect, now_ms, from_cached_plan, call.rows_read
-            )
-            if (
-                outcome := await self._queries.local.try_run(local, call.indexes or ReadIndexes(self._node))
-            ) is not None:
-                return outcome[0]
+            shape, indexes = (call.session.user, call.text), call.indexes or ReadIndexes(self._node)
+            if (description := await self._queries.programs.attempt(from_cached_plan, shape, indexes)) is not None:
+                return description
 
         async def compute(runner: QueryStepRunner) -> QueryDescription:
             await self._admit_parsing(call, runner)
@@ -318,9 +313,6 @@ class TableQueries:
         from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineNeededError
 
         node, call = self._node, run.call
-        inputs, run.inputs = run.inputs, None
-        if inputs:
-            runner.account.change(sum(opened.ahead_bytes for opened in inputs.values()), "the first rows of a table")
         memory_bytes = await self._admit(call, runner)
         connection = EngineConnection()
 
@@ -339,7 +331,7 @@ class TableQueries:
             connection, runner.start_ms, calls.request_input if node.world.workers.has_threads else None
         )
         if run.meta_index == node.meta.state.decided:
-            execution.query, execution.inputs = run.query, inputs
+            execution.query = run.query
         first = lease = None
         if execution.may_skip_engine:
             with suppress(EngineNeededError):

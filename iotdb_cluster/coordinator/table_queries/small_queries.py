@@ -1,4 +1,4 @@
-"""Runs small table queries on the local fast path. Importing this module loads Arrow and DuckDB."""
+"""Plans table queries, and tries their programs. Importing this module loads Arrow and DuckDB."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ from functools import partial
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
-from iotdb_cluster.coordinator.read.local_queries import LocalStatement
-from iotdb_cluster.coordinator.read.local_transport import FastPathUnavailable
 from iotdb_cluster.coordinator.read.program_reads import ProgramReads
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
@@ -21,17 +18,13 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.table_queries.table_programs import TablePrograms
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.programs import NotAProgram
-from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
-from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.sql.ast.statements import Statement
-from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineNeededError
+from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.execution import Execution
-from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read, Reads
+from iotdb_cluster.table_sql.execute.inputs import Read
 from iotdb_cluster.table_sql.plan.programs import TableProgram
-from iotdb_cluster.table_sql.plan.scans import SystemRows
 from iotdb_cluster.table_sql.planner import Translation
 
 type ExecutionFactory = Callable[[EngineConnection, int, Read | None], Execution]
@@ -39,25 +32,20 @@ type ExecutionFactory = Callable[[EngineConnection, int, Read | None], Execution
 
 PLANNING_THREADS = 2
 PLANNING_WAITERS_MAX = 32  # further statements are planned after they have passed the query queue
-SCANS_MAX = tunable(8, tests=(1,))
-COLUMNS_MAX = tunable(100, tests=(3,))
-# Rows that are processed on the event loop, or kept while the query waits for an engine.
-INPUT_BYTES_MAX = tunable(256 * KIB, tests=(2_000,))
 KEPT_SQL_CHARS_MAX = 64 * KIB  # a longer translation is not kept while the query waits
 
 
 @dataclass(slots=True)
 class TableStatementRun:
-    """One run of a table query, with the work that the fast path leaves to the distributed path.
+    """One run of a table query, with the plan that the attempt of its program leaves to the distributed path.
 
-    `query` and `inputs` are valid while the meta state is at `meta_index`. `execution` produces the result.
+    `query` is valid while the meta state is at `meta_index`. `execution` produces the result.
     """
 
     call: StatementCall
     create: ExecutionFactory
     meta_index: int = 0
     query: Translation | None = None
-    inputs: dict[str, OpenInput] | None = None
     execution: Execution | None = None
 
 
@@ -75,18 +63,17 @@ def result_header(execution: Execution) -> ResultHeader:
 
 
 class SmallTableQueries:
-    """Reads the scans of small table queries on the event loop, and completes those that need no engine."""
+    """Plans queries without waiting for the query queue, and runs those that are programs."""
 
     def __init__(self, services: ReadServices, queries: QueryExecutor) -> None:
         self._node = services.node
-        self._local = queries.local
         self._runner = queries.programs
         self._programs = TablePrograms(services)
         self._planning = asyncio.Semaphore(PLANNING_THREADS)
         self._planning_count = 0
 
     async def try_execute(self, run: TableStatementRun, indexes: ReadIndexes) -> BufferedResult | None:
-        """Return the whole result of a query, or None after recording in `run` how far it got."""
+        """Return the whole result of a query's program, or None after recording its plan in `run`."""
         node, call = self._node, run.call
         if not node.clock.confirmed.is_set():
             return None
@@ -100,26 +87,13 @@ class SmallTableQueries:
         if query is None or len(query.sql) > KEPT_SQL_CHARS_MAX:
             return None
         run.query = query
-        if query.program is not None:
-            program = partial(self._run_program, run, execution, query, query.program)
-            shape = call.session.user, query.statement.shape
-            if result := await self._runner.run(program, shape, call.fetch_rows, indexes, call.rows_read):
-                run.execution = execution
-                return result
-        if not _may_be_small(query):
+        if query.program is None:
             return None
-        steps = partial(self._steps, run, now_ms)
-        local = LocalStatement(
-            call.text, Statement(), call.session.user, call.session.dialect, now_ms, steps, call.rows_read
-        )
-        if (outcome := await self._local.try_run(local, indexes)) is None:
-            return None
-        (execution, inputs, rows), _ = outcome
-        if rows is None or not execution.ended:
-            run.query, run.inputs = execution.query, inputs
-            return None
-        run.execution = execution
-        return BufferedResult(result_header(execution), rows)
+        program = partial(self._run_program, run, execution, query, query.program)
+        shape = call.session.user, query.statement.shape
+        if result := await self._runner.run(program, shape, call.fetch_rows, indexes, call.rows_read):
+            run.execution = execution
+        return result
 
     def _run_program(
         self,
@@ -151,46 +125,3 @@ class SmallTableQueries:
         finally:
             account.close()
             self._planning_count -= 1
-
-    def _steps(
-        self, run: TableStatementRun, now_ms: int
-    ) -> Steps[tuple[Execution, dict[str, OpenInput], RowBatch | None]]:
-        """Read all input of a query. Also return its first rows, unless they need an engine."""
-        if self._node.meta.state.decided != run.meta_index:
-            raise FastPathUnavailable
-        execution = run.create(EngineConnection(), now_ms, None)
-        execution.query = run.query
-        try:
-            _, inputs = yield from _requests_of(execution.open(run.call.text))
-        except EngineNeededError:
-            raise FastPathUnavailable from None
-        if sum([opened.ahead_bytes for opened in inputs.values()]) > INPUT_BYTES_MAX:
-            raise Abandoned
-        try:
-            return execution, inputs, (yield from _requests_of(execution.start(run.call.text, run.call.fetch_rows)))
-        except EngineNeededError:
-            return execution, inputs, None
-
-
-def _may_be_small(query: Translation) -> bool:
-    """Return whether the scans of a query can be read on the event loop if they have few rows."""
-    if query.statement.explain or query.probes or len(query.scans) > SCANS_MAX:
-        return False
-    return max(query.used_column_count, len(query.columns)) <= COLUMNS_MAX and all(
-        not isinstance(scan.form, SystemRows)
-        and (scan.fragment is None or scan.fragment.row_filter)
-        and len(scan.table.columns) <= INLINE_ITEMS_MAX
-        for scan in query.scans
-    )
-
-
-def _requests_of[T](reads: Reads[T]) -> Steps[T]:
-    """Run the steps of each read in turn."""
-    response = None
-    while True:
-        try:
-            read = reads.send(response)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
-        response = yield from read.steps

@@ -6,6 +6,7 @@ Each operator pulls batches from its inputs and returns at most a few thousand r
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 import numpy as np
 
@@ -15,7 +16,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.intervals import describe_intervals
-from iotdb_cluster.query.operators.flat import FlatPlan, reversed_rows
+from iotdb_cluster.query.operators.flat import FlatPlan, concat_batches, reversed_rows
 from iotdb_cluster.query.operators.joining import JoinSource, drop_empty_rows, next_rows
 from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
@@ -252,6 +253,26 @@ class SingleSourceOperator(Operator):
     def close(self) -> Steps[None]:
         return self._source.close()
 
+    def _flatten_as(self, flat: FlatPlan, source: Operator, build: Callable[[Operator], Operator]) -> None:
+        """Flatten an operator that keeps state: each run builds a new one, over all rows of the flattened source."""
+        source.flatten(flat)
+
+        def step(rows: RowBatch) -> RowBatch:
+            operator = build(Memory(source.types, rows))
+            return concat_batches(iter(partial(_pulled, operator), None), self.types)
+
+        flat.add(step, self.types, keeps_rows=False)
+
+
+def _pulled(operator: Operator) -> RowBatch | None:
+    """Pull from an operator whose rows are all in memory."""
+    try:
+        next(operator.pull())
+    except StopIteration as stop:
+        rows: RowBatch | None = stop.value
+        return rows
+    raise NotAProgram
+
 
 class SlicingOperator(SingleSourceOperator):
     """The base of operators that read their source's batches in smaller slices, through a `BatchSlicer`."""
@@ -363,3 +384,6 @@ class Pick(SlicingOperator):
     def pull(self) -> Steps[RowBatch | None]:
         rows = yield from self._slicer.pull(self._source, rows_for_width(len(self._columns)))
         return None if rows is None else RowBatch(rows.times, [rows.columns[index] for index in self._columns])
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._flatten_as(flat, self._source, lambda rows: Pick(rows, self._columns))

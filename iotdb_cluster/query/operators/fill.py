@@ -26,6 +26,7 @@ from iotdb_cluster.query.operators.basic import (
     SlicingOperator,
     rows_for_width,
 )
+from iotdb_cluster.query.operators.flat import FlatPlan
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -89,6 +90,10 @@ class FillPrevious(SlicingOperator):
     def pull(self) -> Steps[RowBatch | None]:
         rows = yield from self._slicer.pull(self._source, self._rows_that_fit)
         return None if rows is None else self._fill_rows(rows)
+
+    def flatten(self, flat: FlatPlan) -> None:
+        columns = list(self._previous)
+        self._flatten_as(flat, self._source, lambda rows: FillPrevious(rows, columns, self._bound, self._labels))
 
     def _rows_that_fit(self, rows: RowBatch) -> int:
         """Return how many rows can be filled at once, given that one long string may be copied into every row."""
@@ -285,6 +290,12 @@ class FillLinear(SingleSourceOperator):
                 columns[index] = interpolate(span.times, span.columns[0], numbers)[first : first + len(rows)]
         return RowBatch(rows.times, columns)
 
+    def flatten(self, flat: FlatPlan) -> None:
+        def build(rows: Operator) -> Operator:
+            return FillLinear(_WithNextValues(rows, list(self._kinds), None, self._lookahead.labels), self._kinds)
+
+        self._flatten_as(flat, self._lookahead._source, build)
+
 
 def interpolate_nulls(times: Int64Array, column: Column, series: Int64Array | None = None) -> Column:
     """Return the column with each null between two values of one series replaced by the point on their line."""
@@ -320,6 +331,7 @@ class FillValue(SlicingOperator):
 
     def __init__(self, source: Operator, kinds: Mapping[int, ValueKind], constant: Constant) -> None:
         super().__init__(source)
+        self._kinds, self._constant = kinds, constant
         self._cells = {index: _fill_value(constant, kind) for index, kind in kinds.items()}
         self._row_bytes = sum(len(cell) for cell in self._cells.values() if isinstance(cell, bytes))
 
@@ -333,6 +345,9 @@ class FillValue(SlicingOperator):
             if cell is not None and column.valid is not None and not column.valid.all():
                 columns[index] = _replace_nulls(column, cell)
         return RowBatch(rows.times, columns)
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._flatten_as(flat, self._source, lambda rows: FillValue(rows, self._kinds, self._constant))
 
 
 def _replace_nulls(column: Column, cell: Any) -> Column:

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WindowBounds
 from iotdb_cluster.query.requests import SeriesInfo
+from iotdb_cluster.runtime.cancellation import interruptible
 
 PLACEHOLDER = "root.device_of_a_program"  # the device for which a flat plan is compiled
 
@@ -29,7 +30,7 @@ type FlatStep = Callable[[RowBatch, FlatArguments], RowBatch]
 
 @dataclass(slots=True)
 class FlatPlan:
-    """The series that a plan reads of one device, and its steps, which get their rows in ascending order of time.
+    """The series that a plan reads, and its steps, which get their rows joined by time in ascending order.
 
     `window_range` is set for an aggregation: whether its windows descend, and `low` and `high` of `WindowRuns`.
     For `end_rows` and `is_latest`, see `Program`.
@@ -50,6 +51,13 @@ class FlatPlan:
         no_columns = [Column.nulls(kind, 0) for kind in types]
         self.steps.append(lambda rows, _: step(rows) if len(rows.times) else RowBatch(rows.times, no_columns))
         self.keeps_rows &= keeps_rows
+
+
+def concat_batches(batches: Iterable[RowBatch], types: Sequence[DataType]) -> RowBatch:
+    """Join any number of batches with columns of these types."""
+    if listed := list(interruptible(batches)):
+        return concat_rows(listed)
+    return RowBatch(np.zeros(0, np.int64), [Column.nulls(kind, 0) for kind in types])
 
 
 def reversed_rows(rows: RowBatch) -> RowBatch:

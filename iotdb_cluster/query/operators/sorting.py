@@ -15,6 +15,7 @@ from iotdb_cluster.query.aggregation.partials import order_keys
 from iotdb_cluster.query.budget import Reservation, batch_bytes
 from iotdb_cluster.query.expressions.values import text_ranks
 from iotdb_cluster.query.operators.basic import Operator, SingleSourceOperator, rows_for_width
+from iotdb_cluster.query.operators.flat import FlatPlan
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 
@@ -71,6 +72,9 @@ class Sort(SingleSourceOperator):
         if not len(self._order):
             self._drop()
         return rows
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._flatten_as(flat, self._source, lambda rows: Sort(rows, self._keys, self._limit))
 
     def _collect_top(self) -> Steps[RowBatch | None]:
         """Read the source, keeping the best `limit` rows and at most as many others. Ties keep their order."""

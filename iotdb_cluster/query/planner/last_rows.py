@@ -19,7 +19,7 @@ from iotdb_cluster.common.columns import (
     decode_blobs,
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
@@ -215,8 +215,9 @@ class LastRows(Operator):
 
     def flatten(self, flat: FlatPlan) -> None:
         listed = self._series
-        if not isinstance(listed, ListedSeries) or not listed.count or self._intervals != ALL_TIME:
+        if not isinstance(listed, ListedSeries) or not listed.count or len(self._intervals) != 1:
             raise NotAProgram
+        flat.low, flat.high = self._intervals[0]
         flat.series, flat.is_latest, flat.keeps_rows = listed.series, True, False
         indexes = np.arange(listed.count)
         names, types = (texts.tolist() for texts in listed.labels(indexes))

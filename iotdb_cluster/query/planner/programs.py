@@ -1,12 +1,12 @@
-"""Turns a SELECT of one device into a program, by flattening the plan that the planner makes for a placeholder.
+"""Turns a SELECT of a few devices into programs, one for each device, by flattening its plan.
 
-That plan depends on neither the device's name nor the time range, so it serves all devices with the same series.
+A query of one device is planned for a placeholder and without its time range, so that plan serves all devices with the
+same series.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
@@ -14,23 +14,27 @@ from msgspec import structs
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowRuns, windows_of
-from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatArguments, FlatPlan
+from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowBounds, WindowRuns, windows_of
+from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatArguments, FlatPlan, concat_batches
+from iotdb_cluster.query.operators.joining import JoinSource, next_rows
 from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.planner import prepare_query
-from iotdb_cluster.query.planner.choice import dialect_for
 from iotdb_cluster.query.planner.compiler import keeps_state
 from iotdb_cluster.query.planner.conditions import without_time_bounds
 from iotdb_cluster.query.planner.series import expressions_of
 from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program, ProgramRows
 from iotdb_cluster.query.requests import MatchSeries, Request, SeriesInfo
+from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import GroupByTime
 from iotdb_cluster.sql.intervals import time_intervals_of
+from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.sums import round_column
 
 WINDOWS_MAX = 5_000
+JOINED_DEVICES_MAX = 8  # for more, the scans of the data groups cost less
+JOINED_CELLS_MAX = 100_000
 _WHOLE_WINDOW = WholeWindow().slice(0, 1)
 
 
@@ -41,15 +45,34 @@ class DeviceQuery(NamedTuple):
     device: str
     low: int
     high: int
-    grouping: GroupByTime | None
+
+
+def may_flatten(query: Query) -> bool:
+    """Return whether a query has only clauses that a flat plan can have."""
+    grouping = query.grouping
+    if isinstance(grouping, GroupByTime):
+        if grouping.interval.months or grouping.step.months or grouping.step.fixed < grouping.interval.fixed:
+            return False
+    elif grouping is not None:
+        return False
+    return len(query.items) <= SERIES_MAX and query == Query(
+        items=query.items,
+        from_=query.from_,
+        last=query.last,
+        where=query.where,
+        grouping=grouping,
+        having=query.having,
+        order=query.order,
+        fill=query.fill,
+        limit=query.limit,
+        offset=query.offset,
+    )
 
 
 def device_query(query: Query) -> DeviceQuery | None:
-    """Divide a query into its shape and its arguments. Return None if it certainly is no program."""
+    """Divide a query into its shape and its arguments. Return None unless it has one device and one time range."""
     grouping, where = query.grouping, query.where
-    if len(query.from_) != 1 or "*" in query.from_[0] or len(query.items) > SERIES_MAX:
-        return None
-    if not isinstance(grouping, GroupByTime | None):
+    if len(query.from_) != 1 or "*" in query.from_[0] or not isinstance(grouping, GroupByTime | None):
         return None
     intervals, is_exact = time_intervals_of(where)
     if len(intervals) != 1 or (query.last and intervals[0][1] != INT64_MAX):  # dialects differ in that upper bound
@@ -60,18 +83,11 @@ def device_query(query: Query) -> DeviceQuery | None:
         where=None if where is None or is_exact else without_time_bounds(where),
         grouping=grouping and GroupByTime(0, 1, grouping.interval, grouping.step, grouping.left_open),
     )
-    return DeviceQuery(shape, query.from_[0], *intervals[0], grouping)
+    return DeviceQuery(shape, query.from_[0], *intervals[0])
 
 
-def _may_flatten(shape: Query) -> bool:
-    """Return whether a query has only clauses and expressions that mean the same for each device and time range."""
-    clauses = {name: getattr(shape, name) for name in ("where", "grouping", "having", "order", "limit", "offset")}
-    if shape != Query(items=shape.items, from_=shape.from_, last=shape.last, **clauses):
-        return False
-    if isinstance(grouping := shape.grouping, GroupByTime) and (
-        grouping.interval.months or grouping.step.months or grouping.step.fixed < grouping.interval.fixed
-    ):
-        return False
+def is_reusable(shape: Query) -> bool:
+    """Return whether the plan of a shape means the same for each device and time range, and keeps no state."""
     expressions = expressions_of(shape)
     # Equal names share a column, so an alias must not be able to equal the name of a series.
     names = [*(path for node in expressions for path in paths_of(node)), *(item.alias or "" for item in shape.items)]
@@ -80,57 +96,91 @@ def _may_flatten(shape: Query) -> bool:
     )
 
 
+class _DeviceColumns(NamedTuple):
+    """The series that a flat plan reads of one device, their decimals if any is rounded, and their `positions`."""
+
+    device: str
+    series: Sequence[SeriesKey]
+    decimals: Sequence[int | None]
+    positions: tuple[int, ...]
+
+    def rounded(self, read: ProgramRows) -> RowBatch:
+        return RowBatch(read.times, list(map(round_column, read.columns, self.decimals)) or read.columns)
+
+
 class TreeProgram:
-    """A compiled shape. `names` are the measurements that its paths match, and those paths that match none."""
+    """A flattened plan. `paths` are the series that it matches, and those of its patterns that match none."""
 
     def __init__(
-        self, query: Query, shape: Query, context: QueryContext, match: Callable[[MatchSeries], list[list[SeriesInfo]]]
+        self, query: Query, context: QueryContext, match: Callable[[MatchSeries], list[list[SeriesInfo]]]
     ) -> None:
-        """Compile a query's shape for the series that `match` finds. Raises NotAProgram or CallerError."""
-        if not _may_flatten(shape):
-            raise NotAProgram
+        """Compile a query for the series that `match` finds. Raises NotAProgram or CallerError."""
         self._context = context
-        self.names: set[str] = set()
+        self.paths: set[str] = set()
 
         def respond(request: Request) -> list[list[SeriesInfo]]:
             if not isinstance(request, MatchSeries):
                 raise NotAProgram
             matches = match(request)
             for pattern, matched in zip(request.patterns, matches, strict=True):
-                self.names.update([series.measurement for series in matched] or [pattern.rpartition(".")[2]])
-            return [list(map(_of_placeholder, matched)) for matched in matches]
+                self.paths.update([series.path for series in matched] or [pattern])
+            return matches
 
-        plan = drive(prepare_query(shape, replace(context, dialect=dialect_for(query, context.dialect))), respond)
+        plan = drive(prepare_query(query, context), respond)
         self.header = plan.header
-        self._flat = flat = FlatPlan()
-        plan.source.flatten(flat)
-        self._series = [(series.measurement, series.type) for series in flat.series]
-        decimals = [None if flat.is_latest else series.decimals for series in flat.series]
-        self._decimals: Sequence[int | None] = decimals if any(each is not None for each in decimals) else ()
+        self._flat = FlatPlan()
+        plan.source.flatten(self._flat)
+        self._devices = _by_device(self._flat)
+        if not 0 < len(self._devices) <= JOINED_DEVICES_MAX:
+            raise NotAProgram
 
-    def bind(self, query: DeviceQuery, shown_device: str, visible_from: int) -> Program:
-        """Return the program for a query's device and times. Raises NotAProgram or CallerError."""
+    def run(
+        self, grouping: object, low: int, high: int, shown_device: str, read: Callable[[Program], RowBatch]
+    ) -> RowBatch:
+        """Return the result for a query's windows and times, given a function that runs the program of a device.
+
+        `shown_device` replaces the placeholder in the rows. Raises NotAProgram, Abandoned or CallerError.
+        """
         flat, windows = self._flat, _WHOLE_WINDOW
-        low, high = max(query.low, flat.low, visible_from), min(query.high, flat.high)
-        if flat.window_range is not None and (query.grouping is not None or flat.window_range[1:] != (0, None)):
-            descending, first, stop = flat.window_range
-            context = self._context
-            listed = windows_of(query.grouping, context.zone, context.precision) if query.grouping else WholeWindow()
-            runs = WindowRuns(listed, WINDOWS_MAX, descending=descending, low=first, high=stop)
-            if (run := runs.next()) is None or runs.next() is not None:
-                raise NotAProgram
-            windows = run
-            low, high = max(low, run[0].item(0)), min(high, run[1].item(-1))
-        finish = partial(self._finish, FlatArguments(shown_device, windows))
-        return Program((query.device,), self._series, low, high, finish, None, flat.end_rows, flat.is_latest)
-
-    def _finish(self, arguments: FlatArguments, read: ProgramRows) -> RowBatch:
-        columns = list(map(round_column, read.columns, self._decimals)) if self._decimals else read.columns
-        rows = RowBatch(read.times, columns)
-        for step in self._flat.steps:
+        low, high = max(low, flat.low), min(high, flat.high)
+        if flat.window_range is not None and (grouping is not None or flat.window_range[1:] != (0, None)):
+            windows = self._windows(grouping, *flat.window_range)
+            low, high = max(low, windows[0].item(0)), min(high, windows[1].item(-1))
+        batches = [
+            read(Program((each.device,), each.series, low, high, each.rounded, None, flat.end_rows, flat.is_latest))
+            for each in self._devices
+        ]
+        rows = batches[0] if len(batches) == 1 else self._joined(batches)
+        arguments = FlatArguments(shown_device, windows)
+        for step in flat.steps:
             rows = step(rows, arguments)
         return rows
 
+    def _windows(self, grouping: object, descending: bool, first: int, stop: int | None) -> WindowBounds:
+        zone, precision = self._context.zone, self._context.precision
+        listed = windows_of(grouping, zone, precision) if isinstance(grouping, GroupByTime) else WholeWindow()
+        runs = WindowRuns(listed, WINDOWS_MAX, descending=descending, low=first, high=stop)
+        if (run := runs.next()) is None or runs.next() is not None:
+            raise NotAProgram
+        return run
 
-def _of_placeholder(series: SeriesInfo) -> SeriesInfo:
-    return structs.replace(series, path=f"{PLACEHOLDER}.{series.measurement}", tags=(), attributes=())
+    def _joined(self, batches: Sequence[RowBatch]) -> RowBatch:
+        types = [series.type for series in self._flat.series]
+        if sum(map(len, batches)) * len(types) > JOINED_CELLS_MAX:
+            raise Abandoned
+        pairs = zip(self._devices, batches, strict=True)
+        sources = [JoinSource(each.positions, rows if len(rows) else None, done=True) for each, rows in pairs]
+        return concat_batches(iter(partial(next_rows, sources, types, True), None), types)
+
+
+def _by_device(flat: FlatPlan) -> list[_DeviceColumns]:
+    positions: dict[str, list[int]] = {}
+    for position, series in enumerate(flat.series):
+        positions.setdefault(series.device, []).append(position)
+    devices = []
+    for device, own in positions.items():
+        listed = [flat.series[position] for position in own]
+        keys, decimals = [(each.measurement, each.type) for each in listed], [each.decimals for each in listed]
+        is_rounded = not flat.is_latest and decimals.count(None) < len(decimals)
+        devices.append(_DeviceColumns(device, keys, decimals if is_rounded else (), tuple(own)))
+    return devices

@@ -21,7 +21,7 @@ from iotdb_cluster.query.operators.basic import BATCH_ROWS_MIN
 from iotdb_cluster.query.operators.joining import JoinSource, next_rows, row_sizes
 from iotdb_cluster.query.requests import MeasurementInfo, OpenScan
 from iotdb_cluster.query.shard_reads.device_batches import device_batches
-from iotdb_cluster.runtime.cancellation import interruptible, is_inline
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import ReadInterface, ScanCounters, ShardReader
 from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.statistics.sums import round_column
@@ -99,12 +99,7 @@ def _scan_shard(
                 batch_rows=rows_per_device,
                 counters=counters,
             )
-            if len(devices) == 1 and is_inline():  # a query on the event loop holds its one page only briefly
-                readers.append(read(max(low, visible_from), high))
-            else:
-                readers.append(
-                    device_batches(read, max(low, visible_from), high, ascending, rows_per_device, len(devices))
-                )
+            readers.append(device_batches(read, max(low, visible_from), high, ascending, rows_per_device, len(devices)))
     with Reservation("the rows of a scan") as reservation:
         while True:
             for source, batches in zip(sources, readers, strict=True):

@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.execute.engine import VECTOR_ROWS, EngineConnection, EngineInput
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, STRING
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
@@ -21,7 +21,6 @@ from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.plan.scans import DevicePredicate, ScanPlan
 from iotdb_cluster.tables.arrays import from_arrow, integer_array, string_lengths, to_arrow, to_int64
 from iotdb_cluster.tables.scans.interface import DeviceList
-from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 
 SELECTIONS_CACHE_BYTES = 8 * MIB
 
@@ -48,8 +47,6 @@ def select_devices(
         wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
         matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
-    if len(devices) > DEVICES_INLINE_MAX and is_inline():
-        raise Abandoned
     if not plan.device_tests or not len(devices):
         return devices
     tests = [test.sql for test in plan.device_tests]

@@ -56,7 +56,7 @@ class Execution:
     """A running table query. Its methods block, and must be called one at a time.
 
     If `read` is None, the thread cannot wait for the cluster, so all input is read before DuckDB starts.
-    `query` and complete `inputs` may be set beforehand, from an earlier attempt at the same statement.
+    `query` may be set beforehand, from an earlier attempt at the same statement.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Execution:
         self._is_drained = False
         self._fallback_reasons: list[str] = []  # for EXPLAIN
         self.query: Translation | None = None
-        self.inputs: dict[str, OpenInput] | None = None
+        self._inputs: dict[str, OpenInput] | None = None
 
     @property
     def ended(self) -> bool:
@@ -92,18 +92,14 @@ class Execution:
         query = self.query
         return query is not None and query.direct is not None and not any(scan.device_tests for scan in query.scans)
 
-    def open(self, text: str) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
-        """Translate the query and read the first rows of its scans, unless that is done. Raises as `start`."""
-        if self.query is None or self.inputs is None:
-            self.query, self.inputs = yield from self._open(text, NO_FALLBACKS)
-        return self.query, self.inputs
-
     def start(self, text: str, rows: int) -> Reads[RowBatch]:
         """Start the query and return its first rows. Raises CallerError.
 
         After EngineNeededError, attach an engine to the connection and call this again.
         """
-        query, inputs = yield from self.open(text)
+        if self.query is None or self._inputs is None:
+            self.query, self._inputs = yield from self._open(text, NO_FALLBACKS)
+        query, inputs = self.query, self._inputs
         self.columns, self.types, statement = query.columns, query.types, query.statement
         if statement.analyze or not statement.explain:
             direct, first = query.direct, next(iter(inputs.values()), None)
@@ -118,7 +114,7 @@ class Execution:
                     self._fallback_reasons.append("the rows need the SQL engine")
         if statement.explain:
             yield from self._explain(query, inputs)
-        self.inputs = None  # only the source of the batches keeps them from here on
+        self._inputs = None  # only the source of the batches keeps them from here on
         return self.fetch(rows)
 
     def _run(self, query: Translation, inputs: Mapping[str, OpenInput], *, materializes: bool = False) -> None:

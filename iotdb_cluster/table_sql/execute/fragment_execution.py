@@ -74,14 +74,6 @@ def may_read_more(shards: Sequence[ReadableShard], scan: RunFragment, rows: int)
     return FragmentInput(shards, scan.parts, request, ScanCounters()).exceeds_cost(rows)
 
 
-def run_without_engine(shards: Sequence[ReadableShard], scan: RunFragment, counters: ScanCounters) -> bytes:
-    """Return the result of a fragment that has a `row_filter`. Raises EngineNeededError for any other."""
-    runs = _Runs(shards, scan, counters)
-    while not runs.is_finished:
-        runs.run(EngineConnection())
-    return runs.response()
-
-
 class _Runs:
     """The input position and the accumulated results of a fragment request, across its DuckDB runs.
 

@@ -17,7 +17,6 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.table_sql.execute.device_batches import RenumberedCursor, device_sizes
 from iotdb_cluster.table_sql.execute.device_selection import select_devices
@@ -91,8 +90,6 @@ WINDOWS_MAX = 1_000_000  # windows in a pushed aggregation
 UNCHECKED_CELLS_MAX = tunable(500_000, tests=(10,))
 UNCHECKED_DAYS_MAX = 4_000  # likewise for calendar windows, whose clock changes must be searched
 UNPROBED_WINDOWS_MAX = tunable(5_000, tests=(0,))  # windows of whole partitions that may replace an open time range
-INLINE_WINDOWS_MAX = tunable(10_000, tests=(5,))  # groups times windows of a query on the event loop
-INLINE_DAYS_MAX = 400  # likewise the length of its calendar windows
 CELLS_PER_ROW_MAX = 2  # with sparser data, a fragment is cheaper than listing the windows
 LIMITED_WINDOW_SECONDS_MIN = 60  # under a LIMIT, where rows are not counted, narrower windows are taken to be sparse
 
@@ -489,17 +486,15 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
     def has_many_cells() -> bool:
         return bins.count(low, high) * group_count > UNCHECKED_CELLS_MAX
 
-    def is_long(days: int = UNCHECKED_DAYS_MAX) -> bool:
-        return not bins.width and bins.calendar.micros_of(high - low) > days * DAY_US
+    def is_long() -> bool:
+        return not bins.width and bins.calendar.micros_of(high - low) > UNCHECKED_DAYS_MAX * DAY_US
 
     if limit is not None and bins.width:
         if has_many_cells() and bins.width < LIMITED_WINDOW_SECONDS_MIN * bins.calendar.per_second:
             raise SparseWindowsError
-        if is_inline() and limit.rows > INLINE_WINDOWS_MAX:
-            raise Abandoned
         return WindowGrid(low, high, bins)
     if low == INT64_MIN or high == INT64_MAX or has_many_cells() or is_long():
-        low, high = yield ClusterRead(_within_partitions(extent, bins, group_count, low, high))
+        low, high = yield ClusterRead(_within_partitions(extent, bins, low, high))
     for newest in (True, False):
         if (high == INT64_MAX if newest else low == INT64_MIN) or has_many_cells() or is_long():
             edges = yield ClusterRead(extent.edges(low, high, newest=newest, any_device=True))
@@ -508,8 +503,6 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
             low, high = (low, int(edges[0])) if newest else (int(edges[0]), high)
     if (count := bins.count(low, high)) > WINDOWS_MAX:
         raise SparseWindowsError
-    if is_inline() and (count * group_count > INLINE_WINDOWS_MAX or is_long(INLINE_DAYS_MAX)):
-        raise Abandoned
     if has_many_cells():
         rows = yield ClusterRead(extent.rows(low, high))
         if count * group_count > UNCHECKED_CELLS_MAX + CELLS_PER_ROW_MAX * rows:
@@ -517,17 +510,14 @@ def _grid(plan: ScanPlan, extent: RowTimeProbe, groups: Int64Array) -> Reads[Win
     return WindowGrid(low, high, bins) if bins.width else _calendar_grid(bins, low, high, is_key=bool(form.key))
 
 
-def _within_partitions(
-    extent: RowTimeProbe, bins: Bins, group_count: int, low: int, high: int
-) -> Steps[tuple[int, int]]:
+def _within_partitions(extent: RowTimeProbe, bins: Bins, low: int, high: int) -> Steps[tuple[int, int]]:
     """Narrow a range to the table's time partitions, if their windows cost less than finding the first and last row."""
     span = yield from extent.reader.partition_span(extent.devices, low, high)
     if span is None or max(map(abs, span)) > INT64_MAX // 2:  # an empty window must not overflow
         return low, high
     first = max(low, span[0])
     last = min(high, span[1])
-    count = bins.count(first, last)
-    if count > UNPROBED_WINDOWS_MAX or (is_inline() and count * group_count > INLINE_WINDOWS_MAX):
+    if bins.count(first, last) > UNPROBED_WINDOWS_MAX:
         return low, high
     return first, last
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.common.cache import Cache, grown
-from iotdb_cluster.common.limits import INT64_MIN, MIB
+from iotdb_cluster.common.limits import INT64_MIN, KIB, MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.budget import Reservation
@@ -30,7 +30,7 @@ from iotdb_cluster.query.requests import (
     MeasurementInfo,
     Steps,
 )
-from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import SchemaView, split_path
 from iotdb_cluster.schema.measurement_sets import LabelSet
 from iotdb_cluster.storage.rows.packed_names import PackedNames
@@ -46,7 +46,7 @@ from iotdb_cluster.tables.layout import (
     tag_node,
     tag_value,
 )
-from iotdb_cluster.tables.scans.granted_pages import INLINE_GRANT_BYTES_MAX, granted_page, granted_positions
+from iotdb_cluster.tables.scans.granted_pages import granted_page, granted_positions
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX, PATHS_INLINE_MAX, attributes_in
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
@@ -58,7 +58,7 @@ SEARCHED_DEVICES_MIN = tunable(10_000, tests=(2,))
 # Devices without rows that a query accepts in order to use the cached list.
 IDLE_DEVICES_MAX = tunable(75_000, tests=(0,))
 SEARCHED_VALUES_MAX = tunable(1_000, tests=(1,))  # of a tag, by which the schema slot selects devices
-INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
+INLINE_GRANT_BYTES_MAX = 64 * KIB  # larger grants are applied on a worker thread
 UNPACKED_DEVICES_MAX = tunable(300_000, tests=(2,))  # per GiB of the node; the names of a longer list are packed
 NAMED_DEVICES_MAX = tunable(5_000, tests=(3,))  # devices whose attributes are requested at once
 UNSHARED_DEVICE_BYTES = 32  # query memory for a device whose name is in the node's cache
@@ -222,10 +222,7 @@ class DevicePages:
             page = granted_page(self._table, self.granted, page)
         if not page.devices:
             return
-        is_decoded = all(column.id in page.decoded for column in self._labels)
         self._count += len(page.devices)
-        if self._count > (INLINE_LISTED_MAX if is_decoded else DEVICES_INLINE_MAX) and is_inline():
-            raise Abandoned
         held = page.packed() if self._count > grown(UNPACKED_DEVICES_MAX) else page
         self._reservation.add(held.size)
         self._pages.append(held.devices)

@@ -16,16 +16,14 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.metadata.table_listing import ATTRIBUTE_BYTES, TableListing
-from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
+from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.rows.packed_names import subset_of
 from iotdb_cluster.tables.arrays import array_of, from_arrow, to_arrow
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import SplitPaths
-from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
 
 GRANTED_PAGES_BYTES_MAX = 16 * MIB
-INLINE_GRANT_BYTES_MAX = 64 * KIB  # larger grants are applied on a worker thread
 _IDENTITY = "identity"  # in `TableListing.decoded`; it stands for the page in a key, without keeping it in memory
 _pages = Cache[Hashable, TableListing | Literal["whole"]](
     "granted_pages", bytes_max=GRANTED_PAGES_BYTES_MAX, grows=True
@@ -36,8 +34,6 @@ def granted_positions(
     table: Table, granted: GrantedDevices, count: int, values_of: Callable[[TableColumn], pa.Array]
 ) -> Int64Array:
     """Return the positions of the granted ones among `count` devices, given their tags. Every read is decided here."""
-    if is_inline() and granted.size_bytes > INLINE_GRANT_BYTES_MAX:
-        raise Abandoned
     is_granted = np.zeros(count, np.bool_)
     for alternative in interruptible(granted.alternatives):
         if any(position >= len(table.tags) for position, _ in alternative):  # added after the statement began
@@ -55,8 +51,6 @@ def granted_page(table: Table, granted: GrantedDevices, page: TableListing) -> T
     key = page.decoded.setdefault(_IDENTITY, object()), len(table.tags), granted
     if (cached := _pages.get(key)) is not None:
         return cached if isinstance(cached, TableListing) else page
-    if len(page.devices) > DEVICES_INLINE_MAX and is_inline():
-        raise Abandoned
     paths = cache(lambda: SplitPaths(page.devices))
 
     def values_of(tag: TableColumn) -> pa.Array:

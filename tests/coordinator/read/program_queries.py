@@ -52,13 +52,16 @@ class Generator:
         )
 
     def tree_query(self) -> str:
-        device, low = self.one(*DEVICES), self.time()
+        one, low = self.one(*DEVICES), self.time()
+        device = self.one(*[one] * 5, f"{one}, {self.one(*DEVICES)}", "root.p.d2, root.p.d1", "root.p.*")
         tests = [
-            self.one(self.span(), self.span(), f"time BETWEEN {low} AND {low + 900}", ""),
+            self.one(self.span(), self.span(), f"time BETWEEN {low} AND {low + 900}", f"time = {low}", ""),
             self.one("", "", "", "kw > 2", "n <= 7 AND f > 1.5", "(ok = true OR s = 'x')", "gone > 1", "kw IS NULL"),
         ]
         where = f" WHERE {' AND '.join(filter(None, tests))}" if any(tests) else ""
-        end = self.one("", "", " ORDER BY time DESC") + self.one("", "", " LIMIT 1", " LIMIT 3 OFFSET 2")
+        fill = self.one(*[""] * 6, " FILL(previous)", " FILL(previous, 200ms)", " FILL(linear)", " FILL(7)")
+        limit = self.one("", "", " LIMIT 1", " LIMIT 3 OFFSET 2")
+        end = fill + self.one("", "", " ORDER BY time DESC") + limit
         series = self.one("*", "kw", "n, kw, n", "s, ok", "kw AS power, f", "kw * 2 + n, abs(f)", "extra1, gone", "r")
         calls = self.one(
             "count(*)",
@@ -73,6 +76,10 @@ class Generator:
         return self.one(
             f"SELECT {series} FROM {device}{where}{end}",
             f"SELECT {series} FROM {device}{where}{end}",
+            f"SELECT {series} FROM {device}{where}{fill} ORDER BY {self.one('kw DESC', 'n, time DESC')}{limit}",
+            f"SELECT {self.one('diff(kw), n', 'sum(diff(n))')} FROM {device}{where}{end}",
+            f"SELECT {self.one('', 'LAST ')}{self.one('d1.kw, d2.n', 'd2.inner.*', 'd1.r')} FROM root.p{where}",
+            f"SELECT d1.kw - d2.kw, d2.inner.s FROM root.p{self.one('', ' WHERE d1.n > 7')}{end}",
             f"SELECT {calls} FROM {device}{where}",
             f"SELECT {calls} FROM {device}{where}{windows}{self.one('', '', ' HAVING count(n) > 1')}{end}",
             f"SELECT LAST {self.one('*', 'kw, s', 'r')} FROM {device}{self.one('', f' WHERE time >= {low}')}",

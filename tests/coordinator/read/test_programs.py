@@ -133,7 +133,7 @@ def test_tree_programs_equal_the_distributed_path(monkeypatch, seed):
             disturb(trial, step)
             if step in others or step < 40:  # a TTL refuses old rows
                 change(root, others.get(step) or generate.tree_change())
-            for _ in range(5):
+            for _ in range(8):
                 dialect = generate.one(*DIALECTS_BY_NAME.values(), *[root.session.dialect] * 4)
                 user = generate.one("root", "root", "root", "anna")
                 sql = SqlSession(trial, generate.one(*trial.numbers), user, tables=False, dialect=dialect)
@@ -176,6 +176,10 @@ PANELS = [
     "SELECT round(avg(kw * 1000), 1) AS watts FROM root.p.d1 WHERE time > now() - 1h AND n > 0",
     "SELECT max_value(kw) FROM root.p.d1 WHERE time < now() GROUP BY ([0, 2000000000000), 999d) HAVING count(n) > 0",
     "SELECT LAST * FROM root.p.d1",
+    "SELECT last_value(kw) FROM root.p.d1 GROUP BY ([0, 2000000000000), 999d) FILL(previous)",
+    "SELECT kw FROM root.p.d1 ORDER BY n DESC LIMIT 5",
+    "SELECT p.d1.kw, p.d2.kw FROM root WHERE time > now() - 1h",
+    "SELECT LAST p.d1.kw, p.d2.kw FROM root WHERE time >= 0",
 ]
 
 
@@ -191,9 +195,10 @@ def test_the_forms_of_real_panels_are_programs_also_under_a_grant_by_tag(monkeyp
             "GRANT SELECT ON DATABASE plant WHERE site = 'a' TO USER anna",
         ):
             root(statement)
-        SqlSession(trial, tables=False)(f"INSERT INTO root.p.d1(time, kw, n) VALUES ({time}, 2.5, 1)")
+        for device in ("d1", "d2"):
+            SqlSession(trial, tables=False)(f"INSERT INTO root.p.{device}(time, kw, n) VALUES ({time}, 2.5, 1)")
         SqlSession(trial, tables=False)("GRANT READ_DATA ON root.p.** TO USER anna")
-        sessions = [(text, SqlSession(trial, 1, user, tables="root." not in text)) for text in PANELS for user in USERS]
+        sessions = [(text, SqlSession(trial, 1, user, tables="root" not in text)) for text in PANELS for user in USERS]
         assert [text for text, sql in sessions if not comparison.check(sql, text)] == []
         assert SqlSession(trial, 1, "anna")(PANELS[3]) == [("m1", 2.5)]
 

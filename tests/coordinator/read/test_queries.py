@@ -20,6 +20,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery
+from iotdb_cluster.coordinator.read.group_reader import InlineSteps
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.query import codec
@@ -267,6 +268,7 @@ class FakeReads:
     def __init__(self, auth: AuthState | None = None, known: tuple[str, ...] = ()) -> None:
         self.auth = auth or AuthState()
         self.known = known
+        self.inline_steps = InlineSteps()
         self.node: Any = None
 
     def extend(self, deadline: Deadline) -> None:

@@ -14,7 +14,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Moved, Status
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.coordinator.read.group_reader import OwnedShards
+from iotdb_cluster.coordinator.read.group_reader import InlineSteps, OwnedShards
 from iotdb_cluster.coordinator.read.remote_cursors import (
     QueryInterrupted,
     RemoteCursor,
@@ -42,6 +42,7 @@ class Cluster(SchemaCatalog):
         self.owner = {partition: self.random.randint(1, 3) for partition in range(partitions)}
         self.times = {partition: self._some_times(partition) for partition in self.owner}
         self.losses = losses
+        self.inline_steps = InlineSteps()
         self.cursors: dict[int, list[list[int]]] = {}
         self.deadline = Deadline(world_of(1), 60_000)
 

@@ -16,7 +16,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.budget import Reservation, scale_to_budget
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point, is_inline
+from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.storage.statistics.states import run_starts
 from iotdb_cluster.table_sql.execute.hold.cuts import Grid, Tile, TileSpans
 from iotdb_cluster.table_sql.execute.hold.readings import NO_ROW, NearestReadings, Readings, ReadingSearch
@@ -39,8 +39,6 @@ WINDOWS_MAX = 10_000_000  # for each device, as in gap filling
 GROUP_DEVICES_MAX = tunable(16_384, tests=(1, 2))
 PERIOD_CELLS_MAX = tunable(1 << 17, tests=(12, 200))  # devices times windows times tracks
 TILE_VALUES_MAX = tunable(1 << 16, tests=(1, 5))  # rows times tracks
-INLINE_VALUES_MAX = 20_000  # spans times tracks that are cut on the event loop
-INLINE_TRACKS_MAX = 8
 VALUE_BYTES = 96  # while a tile is cut, for each span and track
 
 type _Batches = Generator[Any, Any]
@@ -107,7 +105,6 @@ class _DeviceGroup:
         self._before = NearestReadings(np.zeros(0, np.int64), {})
         self._after: dict[Track, Readings] = {}  # the first readings after the current period
         self._reached = np.zeros(len(devices), np.int64)  # the end of each device's spans so far
-        self._value_count = 0
 
     def batches(self, period_windows: int) -> _Batches:
         """Yield all spans. Raises CallerError if there are too many windows."""
@@ -155,7 +152,7 @@ class _DeviceGroup:
                 stop = low + max(1, windows) * bins.longest
                 partition_start = stop - stop % self._reader.partition_interval  # shards should be read only once
                 last = min(high, (partition_start if low < partition_start and stop <= high else stop) - 1)
-                self._count_values(bins.count(low, last) * len(self._devices) * (1 + len(window_cuts)))
+                interruption_point()
                 edges = window_edges(bins, low, last)
             end = min(high + 1, int(edges[-1]))
             grid = Grid(np.maximum(edges[:-1], low), edges[:-1], edges[1:])
@@ -169,12 +166,6 @@ class _DeviceGroup:
                 grid = Grid(cuts, edges[following - 1], edges[following])
             yield grid, end
             low = end
-
-    def _count_values(self, spans: int) -> None:
-        interruption_point()
-        self._value_count += spans * self._track_count
-        if (self._value_count > INLINE_VALUES_MAX or self._track_count > INLINE_TRACKS_MAX) and is_inline():
-            raise Abandoned
 
     def _first_readings(self, positions: Int64Array, low: int) -> Steps[dict[Track, Readings]]:
         """Return the readings from a time on to which values of these devices may be interpolated."""
@@ -203,7 +194,7 @@ class _DeviceGroup:
         # The last device of a batch may continue in the next, so its rows wait unless they fill a tile.
         rows = None
         while (batch := (yield from cursor.next())) is not None:
-            self._count_values(len(batch))
+            interruption_point()
             rows = batch if rows is None else pa.concat_batches([rows, batch])
             if len(rows) <= rows_max and rows.nbytes <= rows_max * VALUE_BYTES:
                 continue
