@@ -244,6 +244,7 @@ conformance: env ## replay the transcripts of Apache IoTDB 0.12.5 on every node,
 
 # Benchmarks and soak tests. RUN is a module, followed by the variables that it takes: PARTS="a b" becomes --parts a b,
 # and SMALL=1 becomes --small. ARGS has any other options.
+bench-alerts: RUN = bench.stream.alert_limits PARTS ## alerts with long histories, without rows, and with millions of episodes
 bench-catch-up: RUN = bench.cluster.catch_up SEED MB ## a follower that missed MB=2048 MiB catches up by snapshots
 bench-devices: RUN = bench.requests.devices ## a query or UPDATE of one device costs the same in a large table
 bench-grants: RUN = bench.requests.grants ACCOUNTS PARTS SAMPLE ## the cost of grants by tag, and of ACCOUNTS=10000

@@ -74,7 +74,7 @@ class AlertPlan:
     NaN is no value. `used` are the columns that the conditions name, and `limits` the tags and attributes that they
     read as numbers. Episodes that were stored under another `rules_version` must be computed again.
 
-    `search` returns the tags of all devices that may have a reading which meets WHEN. The other queries read the table
+    `search` is a test of the rows that may give a reading which meets WHEN. The queries read the table
     `rows`, which has the row numbers and the `used` columns. They return the number, and then:
 
     * `evaluation`: WHEN, whether that is null, UNTIL, and pairs of a value that can become the worst and how far it is
@@ -334,15 +334,19 @@ def _parts_of(words: Words) -> ConditionParts:
 
 
 def _search(binder: _Binder, when: Words, fields: Sequence[TableColumn], skip_nan: Collection[TableColumn]) -> str:
-    """Return the query for the devices that may meet WHEN. A row that lacks a field takes its earlier value."""
+    """Return the test of the rows that may meet WHEN. A row that lacks a field takes its earlier value."""
     names = [quote_name(field.name) for field in fields]
     test = binder.sql(when)
     if len(names) > 1:
         lacks_one = " OR ".join(f"{name} IS NULL" for name in names)
         has_one = " OR ".join(f"{name} IS NOT NULL" for name in names)
         has_nan = "".join(f" OR isnan({quote_name(field.name)})" for field in fields if field in skip_nan)
-        test = f"{test} OR (({lacks_one}) AND ({has_one})){has_nan}"
-    tags = ", ".join(quote_name(tag.name) for tag in binder.source.tags)
-    return (
-        f"SELECT {f'DISTINCT {tags}' if tags else '1'} FROM {binder.relation} WHERE {test}{'' if tags else ' LIMIT 1'}"
-    )
+        test = f"({test} OR (({lacks_one}) AND ({has_one})){has_nan})"
+    return test
+
+
+def search_query(source: Table, name: str, tests: Sequence[str]) -> str:
+    """Return the query for the tags of the devices with a row that passes a test, and which of several it passes."""
+    items = [*(quote_name(tag.name) for tag in source.tags), *(tests if len(tests) > 1 else ())]
+    rows = f"FROM {quote_name(name)} WHERE {' OR '.join(tests)}"
+    return f"SELECT DISTINCT {', '.join(items)} {rows}" if items else f"SELECT 1 {rows} LIMIT 1"

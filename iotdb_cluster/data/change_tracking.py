@@ -103,6 +103,12 @@ class ChangeTracker(msgspec.Struct):
         has_devices = self.pending_devices or self.claimed_devices
         return bool(self.pending or has_devices or intersect([self.claimed, ((low, high),)]))
 
+    def has_changed_since(self, claim: tuple[int, int, int]) -> bool:
+        """Return whether a claim has been replaced, or any change is pending."""
+        return self.claim != claim or bool(
+            self.pending or self.pending_devices or (self.detail and self.detail.pending)
+        )
+
     def insert_times(self) -> Intervals:
         """Return the pending times of new rows. Without the detail, those of deletes with two bounds count too."""
         return self.detail.pending_inserts if self.detail else bounded(self.pending)

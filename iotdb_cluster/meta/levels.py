@@ -63,6 +63,7 @@ class Features(NamedTuple):
     delivery_by_recipient: bool  # an alert records the recipients that lag, and new receivers get its open episodes
     known_alerts: bool  # a receiver records its alerts and their open incidents
     window_waits: bool  # an alert can have the property `wait`
+    tracker_checks: bool  # one call checks the trackers of all alerts that have nothing to do
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
 
 
@@ -96,6 +97,7 @@ FEATURE_LEVELS: Final = {
     "delivery_by_recipient": 12,
     "known_alerts": 12,
     "window_waits": 12,
+    "tracker_checks": 12,
     "past_mutes": 12,
 }
 

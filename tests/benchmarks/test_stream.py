@@ -58,3 +58,11 @@ def test_late_rows_overwrite_nothing() -> None:
     batches = [rows for tick in range(30) for rows in (fleet.rows(tick), fleet.late_rows(tick))]
     keys = [key for rows in batches for key in zip(rows.devices.tolist(), rows.times.tolist(), strict=True)]
     assert len(keys) == len(set(keys)) > 7 * 30
+
+
+@pytest.mark.slow
+def test_the_limits_of_alerts_are_measured() -> None:
+    command = [sys.executable, "-m", "bench.stream.alert_limits", "--scale", "0.002"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert len(result_line(run.stdout)["figures"]) == 6

@@ -23,9 +23,11 @@ from iotdb_cluster.cluster.replicas import (
 )
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.transport import (
+    CHECK_TRACKERS,
     READ_TRACKER,
     REPLICA_EMPTY_SHARDS,
     REPLICA_LIVE_HASHES,
+    CheckTrackers,
     Deadline,
     ReadTracker,
     ReplicaCensus,
@@ -75,12 +77,21 @@ class CensusServing:
         node.calls.serve(REPLICA_LIVE_HASHES, self._replica_live_hashes)
         node.calls.serve(LIVE_DEVICES, self._live_devices)
         node.calls.serve(READ_TRACKER, self._read_tracker)
+        node.calls.serve(CHECK_TRACKERS, self._check_trackers)
 
     async def _read_tracker(self, request: ReadTracker, deadline: Deadline) -> TrackerResponse:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data = self._node.machines[request.group].data
         tracker = data.tracker(request.view)
         return TrackerResponse(None if tracker is None else tracker.summary(), data.is_receiving)
+
+    async def _check_trackers(self, request: CheckTrackers, deadline: Deadline) -> list[int]:
+        await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
+        data = self._node.machines[request.group].data
+        if data.is_receiving:
+            return list(request.claims)
+        trackers = ((view, claim, data.tracker(view)) for view, claim in request.claims.items())
+        return [view for view, claim, tracker in trackers if tracker is None or tracker.has_changed_since(claim)]
 
     async def _deletions(self, request: GroupRequest, _: Deadline) -> LastDeletions:
         group = leader_replica(self._node.driver, request.group)

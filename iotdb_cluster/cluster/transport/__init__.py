@@ -41,9 +41,11 @@ from iotdb_cluster.cluster.transport.receipt_messages import (
 )
 from iotdb_cluster.cluster.transport.refresh_messages import (
     AWAIT_REFRESH,
+    CHECK_TRACKERS,
     DERIVED_TABLE_STATUS,
     READ_TRACKER,
     AwaitRefresh,
+    CheckTrackers,
     DerivedTableStatus,
     ReadTracker,
     RefreshFailure,
@@ -87,6 +89,7 @@ __all__ = [
     "ANY_MEMBER",
     "AWAIT_BUFFER",
     "AWAIT_REFRESH",
+    "CHECK_TRACKERS",
     "CONFIRM_SHARDS",
     "COPY_ROOM",
     "COUNT_CURRENT_POINTS",
@@ -111,6 +114,7 @@ __all__ = [
     "AwaitRefresh",
     "BlocksByShard",
     "Calls",
+    "CheckTrackers",
     "ConfirmShards",
     "CountPoints",
     "Deadline",

@@ -24,6 +24,13 @@ class TrackerResponse(PeerMessage, frozen=True):
     is_receiving: bool
 
 
+class CheckTrackers(PeerMessage, frozen=True):
+    """A request for the trackers that may have changed since their `claims`, which are by view. Since level 12."""
+
+    group: int
+    claims: dict[int, tuple[int, int, int]]
+
+
 class RefreshFailure(PeerMessage, frozen=True):
     """The error of a refresh. A failure that `is_lasting` needs a user's action."""
 
@@ -75,5 +82,6 @@ class DerivedTableStatus(PeerMessage, frozen=True):
 
 
 READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True)
+CHECK_TRACKERS = PeerMethod("check trackers", CheckTrackers, list[int], read=True)
 AWAIT_REFRESH = PeerMethod("await refresh", AwaitRefresh, RefreshOutcome)
 DERIVED_TABLE_STATUS = PeerMethod("rollup status", NoneType, list[DerivedTableStatus], read=True)

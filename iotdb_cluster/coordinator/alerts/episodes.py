@@ -64,6 +64,7 @@ class EpisodeStore:
         self._binding = binding
         self._table = with_hidden_columns(binding.table)
         self._remembered = no_spans()
+        self._has_overflowed = False  # since the present was last evaluated, so some spans are missing
         self.recent = OPEN
 
     def forget(self) -> None:
@@ -78,7 +79,10 @@ class EpisodeStore:
 
     async def remember_from(self, time: int, last: int) -> None:
         """Lower `recent`. The caller has evaluated all devices from that time up to `last`."""
-        if time < self.recent:  # if the clocks were set back, later episodes are stored already
+        if self._has_overflowed:
+            self._has_overflowed = False
+            self.forget()
+        elif time < self.recent:  # if the clocks were set back, later episodes are stored already
             later = await read_episodes(self._queries, self._binding.table, ALL_GROUPS, (last + 1, TIME_MAX))
             known = self._remembered
             self._remembered = await self._run(lambda: joined([known[~_are_among(known, later)], later]))
@@ -155,6 +159,9 @@ class EpisodeStore:
             return joined([others, new[new["end"] >= recent]])
 
         self._remembered = await self._run(remembered)
+        if len(self._remembered) > REMEMBERED_SPANS_MAX:
+            self._has_overflowed = True
+            self.forget()
         return sum(map(len, changes.tablets))
 
     async def _store(self, differences: RowDifferences) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.runtime.tasks import completes_within
@@ -20,20 +20,29 @@ class Permits:
         self._clock = services.refreshing.node.world.clock
         self.waited_ms = 0.0
 
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        began_ms = self._clock.monotonic_ms()
+        try:
+            yield
+        finally:
+            self.waited_ms += self._clock.monotonic_ms() - began_ms
+
     @asynccontextmanager
     async def for_present(self) -> AsyncIterator[None]:
-        began_ms = self._clock.monotonic_ms()
-        async with self._services.present:
-            self.waited_ms += self._clock.monotonic_ms() - began_ms
+        with self.waiting():
+            await self._services.present.acquire()
+        try:
             yield
+        finally:
+            self._services.present.release()
 
     @asynccontextmanager
     async def for_past(self, *, is_new: bool) -> AsyncIterator[bool]:
         """Yield whether the permit was free in time. Changes that are new never wait for another alert's fill."""
         permit: asyncio.Semaphore = self._services.late_rows if is_new else self._services.fills
-        began_ms = self._clock.monotonic_ms()
-        is_held = await completes_within(permit.acquire(), PAST_WAIT_MS)
-        self.waited_ms += self._clock.monotonic_ms() - began_ms
+        with self.waiting():
+            is_held = await completes_within(permit.acquire(), PAST_WAIT_MS)
         try:
             yield is_held
         finally:

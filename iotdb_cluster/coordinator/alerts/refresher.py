@@ -7,11 +7,13 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property, partial
+from typing import NamedTuple
 
 from iotdb_cluster.alerts.notices import Events
 from iotdb_cluster.alerts.plan import plan_alert
 from iotdb_cluster.alerts.rows import event_columns
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules
+from iotdb_cluster.cluster.transport import TrackerResponse
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
@@ -34,6 +36,7 @@ from iotdb_cluster.coordinator.alerts.retirements import Resumptions
 from iotdb_cluster.coordinator.alerts.round_states import EventCheck, Order, Pause
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.alerts.shared_searches import SearchRequest, Seat
 from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
 from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
@@ -47,6 +50,7 @@ from iotdb_cluster.coordinator.tables.view_binding import (
 from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.ranges import RefreshResult
+from iotdb_cluster.coordinator.views.rests import Rest
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
 from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
 from iotdb_cluster.data.change_tracking import TrackedSource
@@ -67,6 +71,15 @@ UPKEEP_MS = HOUR_MS
 PAUSE_MS_PER_DEVICE = 0.5  # each round has a cost for every device, however few its rows
 SOURCE_WAIT_MS = 1_000  # between the rounds of an alert whose view has not been refreshed yet
 EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
+
+
+class _Work(NamedTuple):
+    """The `claimed` changes of a round, their times before the `live` range, and what stays claimed in their place."""
+
+    claimed: ViewChanges
+    derived: ViewChanges
+    past: Intervals
+    live: Change
 
 
 class AlertRefresher:
@@ -90,6 +103,7 @@ class AlertRefresher:
         session = job_session(alert, binding.owner, binding.derivation.zone)
         self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
         self._search = DeviceSearch(self._queries, self._plan)
+        self._search_key = source.id, self._plan.rows.name, binding.owner, binding.derivation.zone
         self._store = EpisodeStore(services.refreshing, self._queries, binding)
         tag_columns = {tag.id: alert.columns.index(own) for tag, own in zip(source.tags, alert.tags, strict=False)}
         self._labels = ViewLabels(source, alert, tag_columns)
@@ -220,9 +234,10 @@ class AlertRefresher:
             await self._note(events)
 
     async def _upkeep(self) -> None:
-        await self._removed.trim(self._length(self._node.world.clock.wall_ms() - NEWS_MS))
-        await self._outbox.trim(min((item.common_number for item in self._rule.deliveries), default=TIME_MAX))
         alert = self._node.meta.state.tables.current(self.binding.table)
+        deliveries = (alert.alert or self._rule).deliveries
+        await self._removed.trim(self._length(self._node.world.clock.wall_ms() - NEWS_MS))
+        await self._outbox.trim(min((item.common_number for item in deliveries), default=TIME_MAX))
         await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
 
     # --- a round ------------------------------------------------------------------------------------------------------
@@ -232,35 +247,80 @@ class AlertRefresher:
         slots_version = node.meta.state.members_changed
         responses = await self._trackers.read()
         if (clock := await self._clock.read()) is None:
-            await asyncio.sleep(SOURCE_WAIT_MS / 1000)
-            self._permits.waited_ms += SOURCE_WAIT_MS
+            with self._permits.waiting():
+                await asyncio.sleep(SOURCE_WAIT_MS / 1000)
             return RefreshResult(is_complete=False)
-        if self._quiet.lasts(responses, self._first_time(), clock):
+        if is_quiet := self._quiet.lasts(responses, self._first_time(), clock):
             result = RefreshResult(is_complete=True, has_present=True)
         else:
-            self._quiet.end()
-            self._unjudged.is_outdated = True
-            async with self._permits.for_present():
-                claim = await self._trackers.claim(self._tracked)
-                self._first_evaluated = self._first_time()
-                inputs = self._quiet.inputs(claim.ids)
-                await self._confirm()
-                # Changes that were moving between groups with their slots may have been missed.
-                is_moving = slots_version != node.meta.state.members_changed
-                result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
-                await self._follow(claim)
-            # An episode that was found in the past is told in a later round.
-            has_waiting_news = bool(self._uploading)
-            has_past = await self._evaluate(claim, clock, result)
-            if not (has_waiting_news or has_past) and self._has_settled(claim, result):
-                await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
+            result = await self._evaluate_changes(responses, slots_version, clock)
         if self._unjudged.is_due:
             async with self._permits.for_present():
                 await self._confirm()
                 source, count = node.meta.state.tables.current(self.binding.source), self._device_count
                 await self._unjudged.update(source, self._rule, self._first_time(), clock, count)
         result.unjudged = self._unjudged.devices
+        if is_quiet and not self._unjudged.is_outdated and node.meta.state.features.tracker_checks:
+            quiet = self._quiet
+            result.rest = Rest(self.binding.storage_id, quiet.claims, quiet.times, self._upkeep_due_ms, self._may_rest)
         return result
+
+    def _may_rest(self) -> bool:
+        try:
+            binding = bind_derived_table(self._node.meta.state, self.binding.table)
+        except CallerError:  # the next round reports it
+            return False
+        return binding == self.binding and self._quiet.holds(self._first_time())
+
+    async def _evaluate_changes(
+        self, responses: Sequence[TrackerResponse], slots_version: int, clock: Clock
+    ) -> RefreshResult:
+        self._quiet.end()
+        self._unjudged.is_outdated = True
+        with self._services.searches.seat(self._search_key) as seat:
+            async with self._permits.for_present():
+                claim = await self._trackers.claim(self._tracked)
+                self._first_evaluated = self._first_time()
+                inputs = self._quiet.inputs(claim.ids)
+                await self._confirm()
+                # Changes that were moving between groups with their slots may have been missed.
+                is_moving = slots_version != self._node.meta.state.members_changed
+                result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
+                await self._follow(claim)
+            work = self._plan_work(claim, clock)
+            onsets = await self._shared_search(seat, work.live)
+        # An episode that was found in the past is told in a later round.
+        has_waiting_news = bool(self._uploading or work.past)
+        await self._evaluate(claim, work, onsets, clock, result)
+        if not has_waiting_news and self._has_settled(claim, result):
+            await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
+        return result
+
+    def _plan_work(self, claim: ViewClaim, clock: Clock) -> _Work:
+        first, now = self._first_evaluated, clock.last_passed
+        # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
+        relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
+        claimed = claim.changes | ViewChanges((), relabeled)
+        low = max(first, self._live_start(claimed, now))
+        past = intersect([claimed.times, ((first, low - 1),)]) if first < low else ()
+        return _Work(claimed, ViewChanges(((now + 1, TIME_MAX),), relabeled), past, Change(low, max(low, clock.last)))
+
+    async def _shared_search(self, seat: Seat, live: Change) -> set[str] | None:
+        """Search the present together with other alerts. Return None if the round must search alone."""
+        source = self._node.meta.state.tables.current(self.binding.source)
+        is_brief = live.low >= self._store.recent and live.high - live.low < self._search.longest_range(
+            self._device_count
+        )
+        if not (is_brief and self._search.can_share(source)):
+            return None
+
+        async def run(tests: Sequence[str], low: int, high: int) -> list[set[str]]:
+            async with self._services.present:
+                return await self._search.meeting_each(source, tests, low, high)
+
+        request = SearchRequest(self._plan.search, live.low, live.high)
+        with self._permits.waiting():
+            return await self._services.searches.search(self._search_key, seat, request, run)
 
     def _has_settled(self, claim: ViewClaim, result: RefreshResult) -> bool:
         """Return whether a round has met no change, and has left nothing for the next one."""
@@ -268,15 +328,12 @@ class AlertRefresher:
         resumptions = self._resumptions.pending(self._rule.retirements, self._first_evaluated)
         return not (self._plan.is_silence or claim.new_changes.times or has_work or resumptions.by_device)
 
-    async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> bool:
-        """Evaluate the present and a part of the backlog, and release what is done. Return whether it had a past."""
-        first, now = self._first_evaluated, clock.last_passed
-        # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
-        relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
-        derived = ViewChanges(((now + 1, TIME_MAX),), relabeled)
-        claimed = claim.changes | ViewChanges((), relabeled)
-        live_low = max(first, self._live_start(claimed, now))
-        past = intersect([claimed.times, ((first, live_low - 1),)]) if first < live_low else ()
+    async def _evaluate(
+        self, claim: ViewClaim, work: _Work, onsets: set[str] | None, clock: Clock, result: RefreshResult
+    ) -> None:
+        """Evaluate the present and a part of the backlog, and release what is done."""
+        claimed, derived, past, live = work
+        live_low, now = live.low, clock.last_passed
         recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
         await self._store.forget_before(recent)
         evaluator, retirements = self._evaluator(clock, recent), self._rule.retirements
@@ -284,10 +341,9 @@ class AlertRefresher:
 
         async def evaluate_present() -> None:
             is_history = not self._rule.is_filled and self._store.recent == OPEN
-            change = Change(live_low, max(live_low, clock.last))
             async with self._permits.for_present():
-                await evaluator.evaluate_present(change, device_count, is_history=is_history)
-                await self._store.remember_from(recent, change.high)
+                await evaluator.evaluate_present(live, device_count, onsets, is_history=is_history)
+                await self._store.remember_from(recent, live.high)
             self._pause = Pause.SKIPPED if self._uploading and self._pause is Pause.TAKEN else Pause.TAKEN
             result.pause_ms = 0 if self._pause is Pause.SKIPPED else PAUSE_MS_PER_DEVICE * device_count
             self._uploading.clear()
@@ -300,8 +356,8 @@ class AlertRefresher:
             if order is Order.PRESENT_FIRST:
                 await evaluate_present()
             self._order = Order.PAST_FIRST
-            work = PastWork(evaluator, self._rule, claim, claimed, device_count, result)
-            if not await self._evaluate_past(work, retirements, past, live_low - 1):
+            backlog = PastWork(evaluator, self._rule, claim, claimed, device_count, result)
+            if not await self._evaluate_past(backlog, retirements, past, live_low - 1):
                 self._order, result.is_complete = Order.PRESENT_FIRST, False
             if order is Order.PAST_FIRST:
                 await evaluate_present()
@@ -315,7 +371,6 @@ class AlertRefresher:
             (OPEN, ALL_TIME[0][1]),
         )
         await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
-        return bool(past)
 
     async def _evaluate_past(
         self, work: PastWork, retirements: Sequence[Exemption], past: Intervals, high: int

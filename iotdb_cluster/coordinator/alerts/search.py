@@ -5,23 +5,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.alerts.devices import all_names, listed_names, names_of
-from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
+from iotdb_cluster.alerts.plan import FLOATS, AlertPlan, search_query
 from iotdb_cluster.alerts.spans import EpisodeRules
 from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.coordinator.alerts.readings import edge_values, is_nan
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.table_sql.execute.hold.readings import ReadingSearch
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
-from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
 from iotdb_cluster.tables.arrays import column_of, to_int64
-from iotdb_cluster.tables.catalog import Exemption
+from iotdb_cluster.tables.catalog import Exemption, Table
 from iotdb_cluster.tables.scans.devices import device_count
 from iotdb_cluster.tables.scans.interface import (
     AggregateScan,
@@ -44,6 +45,7 @@ class DeviceSearch:
         self._plan = plan
         self._source = plan.source
         self._tag_names = {tag.name for tag in plan.source.tags}
+        self._has_failed = False  # the condition, for some row
 
     def longest_range(self, device_count: int) -> int:
         """Return the length of the longest time range that one query should search for so many devices."""
@@ -90,11 +92,39 @@ class DeviceSearch:
             return all_names(devices)
 
         try:
-            return await self._queries.select(self._plan.search, self._source, scope, (low, high), self._names)
+            query = search_query(self._source, self._plan.rows.name, [self._plan.search])
+            return await self._queries.select(query, self._source, scope, (low, high), self._names)
         except CallerError as error:
             if not is_permanent(error):
                 raise
+            self._has_failed = True
             return await self._queries.scan(self._source, scope, steps)
+
+    def can_share(self, source: Table) -> bool:
+        """Return whether the search can be part of a query on the newest definition of the source."""
+        names = {column.id: column.name for column in source.columns}
+        has_same_names = all(names.get(column.id) == column.name for column in self._plan.used)
+        return (
+            has_same_names
+            and len(source.tags) == len(self._tag_names)
+            and not (self._has_failed or self._plan.is_silence)
+        )
+
+    async def meeting_each(self, source: Table, tests: Sequence[str], low: int, high: int) -> list[set[str]]:
+        """Return the devices that pass each of several tests in a time range. The tests use the names of `source`."""
+        source = structs.replace(source, columns=tuple(structs.replace(each, spelling=None) for each in source.columns))
+        tag_count = len(source.tags)
+
+        def convert(batches: list[RowBatch]) -> list[set[str]]:
+            found = [set[str]() for _ in tests]
+            for batch in batches:
+                names = names_of(batch.columns[:tag_count], len(batch))
+                for devices, passes in zip(found, batch.columns[tag_count:], strict=True):
+                    devices.update(names[is_true(passes)])
+            return found
+
+        query = search_query(source, self._plan.rows.name, tests)
+        return await self._queries.select(query, source, ALL_GROUPS, (low, high), convert)
 
     def _names(self, batches: list[RowBatch]) -> set[str]:
         tag_count = len(self._tag_names)

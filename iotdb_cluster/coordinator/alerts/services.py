@@ -7,6 +7,7 @@ import importlib
 from collections import Counter
 from dataclasses import dataclass, field
 
+from iotdb_cluster.coordinator.alerts.shared_searches import SharedSearches
 from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
 from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
 from iotdb_cluster.coordinator.views.services import RefreshServices
@@ -31,6 +32,7 @@ class AlertServices:
     present: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PRESENT_RUNNING_MAX))
     late_rows: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     fills: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    searches: SharedSearches = field(default_factory=SharedSearches)
     event_rounds: Counter[int] = field(default_factory=Counter)
 
     async def load(self, name: str) -> None:

@@ -12,6 +12,7 @@ from iotdb_cluster.alerts.devices import DeviceGroup
 from iotdb_cluster.alerts.notices import Events, assign_notices, nearest_closed, separate_keys
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, joined, no_spans
 from iotdb_cluster.common.columns import BoolArray
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
@@ -27,6 +28,7 @@ from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLab
 from iotdb_cluster.tables.catalog import AlertRule
 
 SPANS_MAX = tunable(50_000, tests=(2,))  # that a sweep of the past collects before its last read
+PRESENT_SPANS_MAX = tunable(200_000, tests=(8,))
 NEWS_MS = 7 * DAY_MS  # episodes that ended earlier are history, and cause no message
 TIMELY_MS = 120_000  # an episode that is found later than this is late
 
@@ -53,9 +55,19 @@ class SliceEvaluator:
     _removed: RemovedEpisodes
     uploading: set[str] = field(default_factory=set)
 
-    async def evaluate_present(self, change: Change, device_count: int, *, is_history: bool) -> None:
-        """Evaluate all devices up to the last time. If the change `is_history`, its rows preceded the alert."""
-        await self._evaluate(change, ALL_GROUPS, device_count, is_history, is_past=False)
+    async def evaluate_present(
+        self, change: Change, device_count: int, onsets: set[str] | None, *, is_history: bool
+    ) -> None:
+        """Evaluate all devices up to the last time, in several slices if they have many spans.
+
+        `onsets` are the result of a search of the change, if there was one. If it `is_history`, its rows preceded the
+        alert.
+        """
+        while change.low <= change.high:
+            high = await self._store.loadable_until(ALL_GROUPS, change.low, change.high)
+            part = change._replace(high=high)
+            reached = await self._evaluate(part, ALL_GROUPS, device_count, is_history, is_past=False, onsets=onsets)
+            change = change._replace(low=reached + 1)
 
     async def evaluate_past(self, change: Change, scope: GroupScope, device_count: int, *, is_history: bool) -> int:
         """Evaluate as much of a change's beginning as is a bounded piece of work, and return its last time."""
@@ -63,25 +75,37 @@ class SliceEvaluator:
         return await self._evaluate(change._replace(high=high), scope, device_count, is_history, is_past=True)
 
     async def _evaluate(
-        self, change: Change, scope: GroupScope, device_count: int, is_history: bool, *, is_past: bool
+        self,
+        change: Change,
+        scope: GroupScope,
+        device_count: int,
+        is_history: bool,
+        *,
+        is_past: bool,
+        onsets: set[str] | None = None,
     ) -> int:
         evaluation, rules = self._evaluation, self._evaluation.rules
         change = change._replace(knows_short_spans=change.low >= self._store.recent)
         first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
         known = await self._store.overlapping(scope, change.low, change.high)
-        names = await self._search.onsets(rules, scope, first, change.high, device_count)
+        if onsets is None or not change.knows_short_spans:
+            onsets = await self._search.onsets(rules, scope, first, change.high, device_count)
         earliest = max(rules.lookback(change.low), evaluation.first) if rules.is_silence else first
-        names |= await self._search.resumed(evaluation.retirements, scope, earliest, change.high)
+        names = await self._search.resumed(evaluation.retirements, scope, earliest, change.high)
         names |= await self._search.carrying_values(scope, change.high + 1, evaluation.last)
 
         def candidates() -> DeviceGroups:
             is_brief = change.knows_short_spans
-            return DeviceGroups(names.union(known["device"]), self._tag_count, is_brief=is_brief)
+            return DeviceGroups(names.union(onsets, known["device"]), self._tag_count, is_brief=is_brief)
 
         groups = await evaluation.workers.run(candidates, pool=Pool.LONG)
         for group in groups:
             own = await self._own(group, known)
-            limits = Limits(groups.device_rows_max * len(group), SPANS_MAX) if is_past else None
+            limits = (
+                Limits(groups.device_rows_max * len(group), SPANS_MAX)
+                if is_past
+                else Limits(INT64_MAX, PRESENT_SPANS_MAX)
+            )
             sweep = self._sweep(group, change, scope, own[own["start"] <= change.high], limits)
             result = await sweep.run()
             groups.record(group, sweep.row_count)

@@ -41,6 +41,7 @@ from iotdb_cluster.coordinator.tables.view_gaps import gaps_of
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects
 from iotdb_cluster.coordinator.views.nesting import NestingAudit
+from iotdb_cluster.coordinator.views.rests import Rest, ended_rests
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import assess_view, needs_assessment
 from iotdb_cluster.runtime.tasks import completes_within
@@ -59,6 +60,8 @@ PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one 
 TIME_SHARE = 1 / 3  # for the work of all views together, unless a client waits or windows would freeze
 ALERT_PAUSE_MS_MAX = 20_000  # so that a message follows its reading within 30 s
 ALERT_PAUSE_PER_DURATION = 20
+SHARED_PERIODS_MS = (PAUSE_MS_MIN, 2 * PAUSE_MS_MIN, ALERT_PAUSE_MS_MAX)  # each divides the next
+SOURCE_OFFSET_MS = 1_237  # per table id, so that the rounds of different sources begin at different times
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
@@ -119,6 +122,7 @@ class RefreshProgress:
     unjudged: UnjudgedDevices | None = None
     filled_revision: int | None = None  # of the last query that was computed in full, from a filled source
     refresher: Refresher | None = None
+    rest: Rest | None = None  # of an alert that is watched instead of refreshed
     counters: Counter[str] = field(default_factory=Counter)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -141,29 +145,48 @@ class DerivedTableJobs:
         self._services, self._node, self._clock = services, services.node, services.node.world.clock
         self.progress: dict[int, RefreshProgress] = {}
         self._begun = 0
+        self._watch_due_ms = 0.0
         self._nesting = NestingAudit(services)
         services.scheduler.sources.append(self._jobs)
         self._node.calls.serve(AWAIT_REFRESH, self._await_refresh)
         self._node.calls.serve(DERIVED_TABLE_STATUS, self._serve_status)
 
     def _jobs(self) -> list[RecurringJob]:
-        current, jobs = {}, []
+        current, jobs, is_active = {}, [], self._services.scheduler.is_active
         for view in self._node.meta.state.tables.derived_tables():
             stale_since_ms = view.derivation.stale_since_ms if view.derivation else None
             progress = self.progress.get(view.id) or RefreshProgress(view, stale_since_ms or self._clock.wall_ms())
             current[view.id], progress.table = progress, view
+            if progress.timely_ms == math.inf or not is_active:
+                progress.timely_ms = self._clock.monotonic_ms()
+            if progress.rest is not None and progress.requested <= progress.finished:
+                continue
             if progress.failure is None and needs_assessment(view):  # it must not pass as current meanwhile
                 progress.completed = 0
                 progress.due_ms = 0
-            if progress.timely_ms == math.inf or not self._services.scheduler.is_active:
-                progress.timely_ms = self._clock.monotonic_ms()
             run = partial(self._catch_up, progress)
             jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), run, title=_task_name(view)))
         previous, self.progress = self.progress, current if self._node.meta.leads else {}
         for view_id, progress in previous.items():
             if view_id not in self.progress:
                 progress.retire_refresher()
+        if len(jobs) < len(current):
+            jobs.append(RecurringJob("resting alerts", self._watch_due_ms - self._clock.monotonic_ms(), self._watch))
         return jobs
+
+    async def _watch(self) -> None:
+        """Record that the resting alerts are current, and start a round of those whose rest has ended."""
+        self._watch_due_ms, current_ms = self._clock.monotonic_ms() + PAUSE_MS_MIN, self._clock.wall_ms()
+        resting = {progress.rest: progress for progress in self.progress.values() if progress.rest is not None}
+        ended = await ended_rests(self._node, list(resting))
+        for rest, progress in resting.items():
+            if progress.rest is rest and rest in ended:
+                progress.rest, progress.due_ms = None, 0
+            elif progress.rest is rest:
+                progress.current_ms = progress.attempted_ms = current_ms
+                progress.timely_ms = self._clock.monotonic_ms()
+        if ended:
+            self._services.scheduler.start_due()
 
     def _delay_ms(self, progress: RefreshProgress) -> float:
         if progress.requested > progress.finished:
@@ -197,7 +220,7 @@ class DerivedTableJobs:
         """Run one refresh and schedule the next. Return its failure, if any."""
         began_ms, upstream = self._clock.monotonic_ms(), self._upstream(progress)
         current_ms = self._clock.wall_ms() if upstream is None else upstream.current_ms
-        progress.due_ms = began_ms + ROUND_MS_MIN
+        progress.due_ms, progress.rest = began_ms + ROUND_MS_MIN, None
         source_id = progress.table.derivation and progress.table.derivation.source_id
         has_whole_source = upstream is None or not is_filling(self._node.meta.state, upstream.table)
         try:
@@ -229,6 +252,8 @@ class DerivedTableJobs:
                 progress.erased_before = progress.table.derivation.expired.earliest
             now_ms = self._clock.monotonic_ms()
             progress.due_ms = now_ms + self._pause_ms(refresher, result, now_ms - began_ms)
+            if progress.table.alert and upstream is None:
+                self._align(progress, now_ms)
         for downstream in self.progress.values():
             if self._upstream(downstream) is progress:  # otherwise the pauses along a chain would add up
                 downstream.prompted = self._begun + 1
@@ -236,9 +261,20 @@ class DerivedTableJobs:
             return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
+            progress.rest = result.rest if upstream is None else None
             if has_whole_source and refresher.binding.derivation.source_id == source_id:
                 progress.filled_revision = refresher.binding.derivation.revision
         return None
+
+    def _align(self, progress: RefreshProgress, now_ms: float) -> None:
+        """Let the next round of an alert begin with those of the others on its source, so that they share work."""
+        sources = [other.table.source_ids for other in self.progress.values() if other.table.alert]
+        if sources.count(own := progress.table.source_ids) > 1:
+            pause_ms = min(max(progress.due_ms, progress.rested_ms) - now_ms, ALERT_PAUSE_MS_MAX)
+            period_ms = next(period_ms for period_ms in SHARED_PERIODS_MS if period_ms >= int(pause_ms))
+            progress.due_ms = progress.rested_ms = (
+                now_ms + period_ms - (now_ms + SOURCE_OFFSET_MS * min(own)) % period_ms
+            )
 
     async def _refresh_in_share(self, progress: RefreshProgress, refresher: Refresher) -> RefreshResult:
         """Run a refresh, and let the view rest until the time of that work is within its share."""

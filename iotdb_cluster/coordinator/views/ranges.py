@@ -15,6 +15,7 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.parts import SliceParts, SliceProgress, is_caused_by_rows
+from iotdb_cluster.coordinator.views.rests import Rest
 from iotdb_cluster.coordinator.views.slices import ReadTimeout, SliceWriter
 
 PHASE_MS = 10_000  # of each refresh, for current windows, other new changes, the backlog, and windows that failed
@@ -30,7 +31,7 @@ class RefreshResult:
     `window_error` is the error of the first window that could not be computed for all of its groups.
     `current_busy_ms` is the time that it had worked when the current windows were done, or None if none had changed.
     `pause_ms` is the pause that an alert asks for before its next round. If it `has_present`, the alert has evaluated
-    the newest rows, whatever its backlog.
+    the newest rows, whatever its backlog. With a `rest`, it needs no further round until that ends.
     """
 
     is_complete: bool
@@ -41,6 +42,7 @@ class RefreshResult:
     pause_ms: float = 0
     has_present: bool = False
     unjudged: UnjudgedDevices | None = None
+    rest: Rest | None = None
 
     def add_refreshed(self, low: int, high: int) -> None:
         if low <= high:

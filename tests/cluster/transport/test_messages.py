@@ -78,6 +78,7 @@ READ_POINTS = m.ReadPoints(
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
     ("read tracker", '{"group":3,"view":7}', refreshes.ReadTracker(3, 7)),
+    ("check trackers", '{"group":3,"claims":{"7":[1,2,3]}}', refreshes.CheckTrackers(3, {7: (1, 2, 3)})),
     (
         "read link trackers",
         '{"group":3,"link":9,"tables":[{"table":7,"databases":[5],"version":"v","is_buffered":true}]}',
@@ -325,6 +326,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
             False,
         ),
     ),
+    ("check trackers", "[7]", [7]),
     (
         "await refresh",
         '{"ticket":[1,2,3],"is_current":false,"failure":{"message":"m","is_lasting":true,"may_quote_rows":true}}',

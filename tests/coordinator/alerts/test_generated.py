@@ -5,14 +5,26 @@ Each seed has one history and four alerts, so it is four cases.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import random
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from operator import itemgetter
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.alerts import pacing
+from iotdb_cluster.alerts.devices import names_of
+from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.coordinator.alerts.quiet import QuietPeriod
+from iotdb_cluster.coordinator.alerts.refresher import AlertRefresher
+from iotdb_cluster.coordinator.alerts.search import DeviceSearch
+from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
+from iotdb_cluster.coordinator.alerts.sweep import Change
+from iotdb_cluster.coordinator.views.gaps import Interruption
 from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
 from tests.simulator.thresholds import declared_thresholds, use_thresholds
 from tests.support.alert_model import ModelAlert
@@ -330,3 +342,58 @@ def run_history(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(500))
 def test_episodes_equal_the_model(seed: int) -> None:
     run_history(seed)
+
+
+def turn_off_shortcuts(monkeypatch: pytest.MonkeyPatch, suffix: str) -> None:
+    """Let the alerts whose names have a suffix evaluate all rows of all devices in every round."""
+    is_plain = ContextVar("is_plain", default=False)
+    refresh, evaluate_present = AlertRefresher.refresh, SliceEvaluator.evaluate_present
+    devices = set(names_of([Column.of(DataType.TEXT, tags) for tags in zip(*DEVICES, strict=True)], len(DEVICES)))
+
+    def replace(owner: type, name: str, plain: Callable) -> None:
+        usual = getattr(owner, name)
+        monkeypatch.setattr(
+            owner, name, lambda *args, **options: (plain if is_plain.get() else usual)(*args, **options)
+        )
+
+    def marked_refresh(refresher: AlertRefresher, interruption: Interruption) -> Awaitable:
+        is_plain.set(refresher.binding.table.name.endswith(suffix))
+        return refresh(refresher, interruption)
+
+    def evaluate_all(
+        evaluator: SliceEvaluator, change: Change, count: int, _: object, *, is_history: bool
+    ) -> Awaitable:
+        return evaluate_present(evaluator, Change(0, change.high), count, None, is_history=is_history)
+
+    monkeypatch.setattr(AlertRefresher, "refresh", marked_refresh)
+    replace(QuietPeriod, "lasts", lambda *_: False)
+    replace(DeviceSearch, "onsets", lambda *_: asyncio.sleep(0, devices))
+    replace(SliceEvaluator, "evaluate_past", lambda _, change, *_rest, **_options: asyncio.sleep(0, change.high))
+    replace(SliceEvaluator, "evaluate_present", evaluate_all)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(40))
+def test_shortcuts_change_no_episode(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """Nothing is refreshed by a statement here, so a round that is skipped wrongly leaves a difference."""
+    turn_off_shortcuts(monkeypatch, "_plain")
+    with AlertTrial(seed) as trial:
+        history = History(trial, seed)
+        for name, alert in history.alerts.items():
+            for twin in (name, f"{name}_plain"):
+                trial.sql(f"CREATE ALERT {twin} ON rooms WHEN {alert.text}")
+
+        def episodes(suffix: str) -> list[list[tuple]]:
+            queries = (f"SELECT site, unit, time, end_time, worst FROM {name}{suffix}" for name in history.alerts)
+            return [history.sorted(trial.sql(query)) for query in queries]
+
+        history.insert()
+        for _ in range(4):
+            trial.wait(history.random.choice([TICK, 6 * TICK]))
+            history.random.choice([history.insert, history.insert, history.delete, history.update, history.set_limit])()
+            trial.wait(2 * TICK)
+            for _ in range(2 * TICK // SECOND):  # the twins read the clock at different moments
+                if episodes("") == episodes("_plain"):
+                    break
+                trial.wait(SECOND)
+            assert episodes("") == episodes("_plain")

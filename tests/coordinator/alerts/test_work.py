@@ -11,6 +11,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_ranges import ALL_TIME
 from iotdb_cluster.coordinator.alerts import backlog, episodes, groups, preview, readings, slices
+from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
@@ -128,6 +129,71 @@ def test_an_unchanged_table_costs_no_rounds(trial: AlertTrial, monkeypatch: pyte
     assert len(claims) <= 4
     trial.write("waiting", (0, 1))
     trial.until_told(("waiting", "open"), ("ahead", "open"), ("waiting", "ended"))
+
+
+@pytest.mark.slow
+def test_resting_alerts_have_no_rounds_until_something_changes(
+    trial: AlertTrial, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def states() -> list[tuple]:
+        return trial.sql("SELECT state, lag_seconds < 10 FROM information_schema.alerts ORDER BY table_name")
+
+    trial.sql("INSERT INTO rooms (time, site, unit, max_temp, temp, load) VALUES (now(), 'north', 'a', '8', 4, 1)")
+    trial.sql("CREATE ALERT busy ON rooms WHEN load > 5")
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > max_temp NOTIFY hook")
+    trial.wait(90 * SECOND)
+    reads = recorded(monkeypatch, TrackerClient, "read")
+    trial.wait(20 * MINUTE)
+    assert (reads, states()) == ([], [("CURRENT", True)] * 2)
+
+    trial.sql("UPDATE rooms SET max_temp = '3'")
+    trial.until_told(("a", "open"))
+    trial.wait(30 * SECOND)
+    trial.sql("ALTER TABLE rooms DROP COLUMN load")
+    trial.sql("ALTER ALERT warm RETIRE WHERE unit = 'a'")
+    trial.wait(10 * SECOND)
+    assert [state for state, _ in states()] == ["FAILING", "CURRENT"]
+    assert trial.sql("SELECT count(end_time) FROM warm") == [(1,)]
+
+
+@pytest.mark.slow
+def test_alerts_of_one_table_share_their_search(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    conditions = {"warm": "temp > 5", "idle": "load < 2 AND NOT door", "slow": "100 / load > 20", "off": "mode = 'off'"}
+    for name, condition in conditions.items():
+        trial.sql(f"CREATE ALERT {name} ON rooms WHEN {condition}")
+    trial.sql("ALTER TABLE rooms RENAME COLUMN mode TO state")
+    shared, alone = (recorded(monkeypatch, DeviceSearch, name) for name in ("meeting_each", "onsets"))
+
+    def send(unit: str, row: str) -> tuple[list[int], int]:
+        """Return the number of conditions in each shared search of a row, and the number of other searches."""
+        shared.clear()
+        alone.clear()
+        trial.sql(f"INSERT INTO rooms (time, unit, temp, load, door, state) VALUES (now(), '{unit}', {row})")
+        trial.poll(lambda: alone, 10 * SECOND)
+        trial.wait(SECOND)
+        return [len(found) for _, found in shared], len(alone)
+
+    for _ in range(2):  # until the rounds begin together
+        send("fine", "1, 9, true, 'on'")
+    assert send("hot", "9, 3, true, 'off'") == ([3], 1)
+    assert send("zero", "9, 0, false, 'on'") == ([], 4)
+    assert send("open", "1, 1, false, 'on'") == ([2], 2)
+    found = {name: [unit for (unit,) in trial.sql(f"SELECT unit FROM {name} ORDER BY time")] for name in conditions}
+    assert found == {"warm": ["hot", "zero"], "idle": ["zero", "open"], "slow": ["hot", "open"], "off": ["hot"]}
+
+
+def test_a_present_with_many_spans_is_evaluated_in_parts(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(readings, "READ_BYTES_MAX", 2_000)
+    monkeypatch.setattr(slices, "PRESENT_SPANS_MAX", 20)
+    monkeypatch.setattr(episodes, "LOADED_EPISODES_MAX", 50)
+    monkeypatch.setattr(episodes, "REMEMBERED_SPANS_MAX", 50)
+    trial.write("a", *((age * SECOND, age % 2) for age in range(400)))
+    batches = recorded(monkeypatch, episodes.EpisodeStore, "replace")
+    for condition, count in (("temp > 0", 200), ("temp > 5", 0)):
+        trial.sql(f"CREATE OR REPLACE ALERT flaps ON rooms WHEN {condition}")
+        trial.sql("REFRESH ALERT flaps")
+        assert trial.sql("SELECT count(*) FROM flaps") == [(count,)]
+    assert max(len(spans) for (_, _, _, old, new, _), _ in batches for spans in (old, new)) <= 80
 
 
 @pytest.mark.slow
