@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator
 
 from msgspec import structs
 
 from iotdb_cluster.auth.tag_conditions import TagCondition, TagTest, split
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import AlertRule, Delivery, DeviceTests, Exemption, Table
+from iotdb_cluster.tables.catalog import AlertRule, Delivery, DeviceTests, Exemption
 from iotdb_cluster.tables.errors import semantic_error
 
-LEVEL_11_DELIVERY_FIELDS = 3
 EXEMPTIONS_MAX = 1_000  # per alert
 EXEMPTED_VALUES_MAX = 30_000  # in their conditions
 
@@ -23,22 +21,14 @@ def replace_rule(old: AlertRule, new: AlertRule) -> AlertRule:
     newest = max((delivery.number for delivery in old.deliveries), default=0)
     earlier = {delivery.receiver: delivery for delivery in old.deliveries}
     deliveries = tuple(earlier.get(item.receiver, structs.replace(item, number=newest)) for item in new.deliveries)
-    return structs.replace(new, deliveries=deliveries, exemptions=old.exemptions, is_paused=old.is_paused)
-
-
-def trim_deliveries(dumped_table: Sequence[Any]) -> None:
-    """Remove the unused fields of level 12 from a dumped table's deliveries, so that all nodes dump the same state."""
-    derivation = dumped_table[Table.__struct_fields__.index("derivation")]
-    for delivery in derivation["alert"]["deliveries"] if derivation and derivation.get("alert") else ():
-        if not any(delivery[LEVEL_11_DELIVERY_FIELDS:]):
-            del delivery[LEVEL_11_DELIVERY_FIELDS:]
+    return structs.replace(new.with_deliveries(deliveries), exemptions=old.exemptions, is_paused=old.is_paused)
 
 
 def with_receiver(rule: AlertRule, receiver: str, is_notified: bool) -> AlertRule:
     """Return a rule with or without a receiver."""
     others = tuple(delivery for delivery in rule.deliveries if delivery.receiver != receiver)
     added = (Delivery(receiver, lacks_open=True),) if is_notified else ()
-    return replace_rule(rule, structs.replace(rule, deliveries=(*others, *added)))
+    return replace_rule(rule, rule.with_deliveries((*others, *added)))
 
 
 def record_state(rule: AlertRule, revision: int, change: changes.AlertStateChange) -> AlertRule:
@@ -48,7 +38,7 @@ def record_state(rule: AlertRule, revision: int, change: changes.AlertStateChang
             return structs.replace(rule, is_filled=rule.is_filled or change.revision == revision)
         case changes.RecordDelivery(delivery=new):
             deliveries = (_recorded(old, new) if old.receiver == new.receiver else old for old in rule.deliveries)
-            return structs.replace(rule, deliveries=tuple(deliveries))
+            return rule.with_deliveries(tuple(deliveries))
         case changes.ExemptDevices(exemption=added, keeps_mutes=True):
             return _with_exemptions(rule, _extended(rule.exemptions, added), added.start)
         case changes.ExemptDevices(exemption=added):

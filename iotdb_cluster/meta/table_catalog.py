@@ -19,7 +19,6 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import alerts, derived_tables, saved_queries
-from iotdb_cluster.meta.alerts import trim_deliveries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
@@ -581,7 +580,6 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
-            trim_deliveries(table)
             if (derivation := table[-3]) is not None and not derivation["missed"]:  # level 6 does not have this field
                 del derivation["missed"]
             _trim(table, [[]])  # the earlier labels

@@ -13,7 +13,6 @@ from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import TABLES_MAX
-from iotdb_cluster.meta.alerts import trim_deliveries
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.levels import Features
@@ -168,11 +167,7 @@ class UndoLog:
 
     def dump(self) -> dict[str, Any]:
         endings = {"endings": msgspec.to_builtins(self.endings)} if self.endings != Endings() else {}
-        records = msgspec.to_builtins(self.all())
-        for record, dumped in zip(self.all(), records, strict=True):
-            for table in dumped["subject"]["tables"] if isinstance(record.subject, DroppedTables) else ():
-                trim_deliveries(table)
-        return {"last": self.last_number, "records": records, **endings}
+        return {"last": self.last_number, "records": msgspec.to_builtins(self.all()), **endings}
 
 
 class UndoableState(Protocol):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from functools import cached_property
 
@@ -150,6 +151,8 @@ class AlertRule(msgspec.Struct, frozen=True):
     It `is_filled` once the rows from before that definition have been evaluated. A copy that was restored into a
     running cluster `is_paused`, and sends nothing. `wait_ms` is set if the definition has that property, and is None
     for `wait=NONE`. Since level 12.
+
+    `delivered` has the first fields of each of the `deliveries`. Those that use a field of level 12 are `detailed`.
     """
 
     source_name: str
@@ -158,15 +161,26 @@ class AlertRule(msgspec.Struct, frozen=True):
     is_silence: bool
     charted_column: int | None
     defined_at: int = 0
-    deliveries: tuple[Delivery, ...] = ()
+    delivered: tuple[tuple[str, int, bool], ...] = msgspec.field(default=(), name="deliveries")
     exemptions: tuple[Exemption, ...] = ()
     is_filled: bool = False
     is_paused: bool = False
     wait_ms: int | msgspec.UnsetType | None = msgspec.UNSET
+    detailed: tuple[Delivery, ...] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def deliveries(self) -> tuple[Delivery, ...]:
+        detailed = {delivery.receiver: delivery for delivery in self.detailed or ()}
+        return tuple(detailed.get(fields[0]) or Delivery(*fields) for fields in self.delivered)
+
+    def with_deliveries(self, deliveries: Sequence[Delivery]) -> AlertRule:
+        delivered = tuple((item.receiver, item.number, item.knows_failure) for item in deliveries)
+        detailed = tuple(item for item, fields in zip(deliveries, delivered, strict=True) if item != Delivery(*fields))
+        return msgspec.structs.replace(self, delivered=delivered, detailed=detailed or msgspec.UNSET)
 
     @property
     def receivers(self) -> tuple[str, ...]:
-        return tuple(delivery.receiver for delivery in self.deliveries)
+        return tuple(receiver for receiver, _, _ in self.delivered)
 
     @property
     def retirements(self) -> list[Exemption]:

@@ -55,8 +55,8 @@ RESTORED = {
     "Receiver": "name address options is_paused users roles",
     "ReceiverOptions": "console wants_problems heartbeat_ms",
     "Uptime": "seen_ms outages",
-    "AlertRule": "source_name delay until is_silence charted_column defined_at deliveries exemptions is_filled "
-    "is_paused wait_ms",
+    "AlertRule": "source_name delay until is_silence charted_column defined_at delivered exemptions is_filled "
+    "is_paused wait_ms detailed",
     "Delivery": "receiver number knows_failure lagging lacks_open unjudged",
     "Exemption": "devices start end is_retirement",
     "Links": "_by_name",
@@ -138,11 +138,12 @@ ROLLUP = Derivation(
         True,
         1,
         7,
-        (Delivery("shift", 9, True, (("4f", 3),), True, 2),),
+        (("shift", 9, True),),
         (Exemption(((0, ("a",)),), 1, 2, True),),
         True,
         True,
         5_000,
+        (Delivery("shift", 9, True, (("4f", 3),), True, 2),),
     ),
 )
 SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))

@@ -122,9 +122,8 @@ class AlertStatements:
             plan.is_silence,
             plan.fields[0].id if plan.fields else None,
             context.now,
-            tuple(Delivery(name, lacks_open=lacks_open) for name in statement.receivers),
             wait_ms=statement.wait_ms,
-        )
+        ).with_deliveries([Delivery(name, lacks_open=lacks_open) for name in statement.receivers])
         owner = None if session.user == state.auth.administrator else session.user
         used = tuple((column.name, column.id) for column in dict.fromkeys((*plan.fields, *plan.used)))
         derivation = Derivation(
