@@ -6,9 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.coordinator.jobs import scheduler
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
-from iotdb_cluster.coordinator.views import creation
-from iotdb_cluster.meta import ALL_FEATURES, MetaState
+from iotdb_cluster.coordinator.views import creation, jobs, suspects
+from iotdb_cluster.coordinator.views.suspects import needs_assessment
 from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order
 from iotdb_cluster.tables.catalog import Derivation
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, WEEK, create_meters, insert, refreshed
@@ -43,10 +44,14 @@ def test_only_long_lists_make_a_query_suspect(value: str, source: str, expected:
 
 
 @pytest.fixture
-def old() -> Iterator[Trial]:
+def old(monkeypatch: pytest.MonkeyPatch) -> Iterator[Trial]:
     """Provide a cluster at the level of 0.6.0, with wrong values in `daily` and `copy`. A restart upgrades it."""
     with patch("iotdb_cluster.cluster.membership.registration.LEVEL", 8):
         trial = Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK)
+    # That release refreshes its views at this level, and assesses none.
+    monkeypatch.setattr(scheduler, "needs_full_restart", lambda _: False)
+    for module in jobs, suspects:
+        monkeypatch.setattr(module, "needs_assessment", lambda view: trial.state().level > 8 and needs_assessment(view))
     execute = TableQueries.execute_in_range
 
     def miscompute(queries, call, *arguments, **options):
@@ -129,18 +134,21 @@ def test_a_view_without_a_source_is_reported(old: Trial) -> None:
     assert named_by_doctor(old) == ["daily"]
 
 
-def test_a_restored_view_of_an_affected_view_is_reported(old: Trial) -> None:
+def test_a_restored_view_of_an_affected_view_is_reported(old: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
     SqlSession(old)(f"ALTER MATERIALIZED VIEW copy FREEZE BEFORE {DAY}")
     assert not run_job(old, "backup")["failure"]
+    monkeypatch.undo()
     with target_with(dict(files_below(old.disk(1), "/backup"))) as target:
         assert not run_job(target, "restore")["failure"]
         assert (values(target, "daily"), values(target, "copy")) == (RIGHT, [WRONG, 0, 30])
         assert named_by_doctor(target) == ["copy"]
 
 
-def test_views_are_corrected_as_soon_as_the_level_rises(old: Trial) -> None:
-    with patch.multiple("iotdb_cluster.coordinator.views.jobs", PAUSE_MS_MIN=45_000):
-        assert values(old, "daily") == [WRONG] * 3
-        with patch.object(MetaState, "features", ALL_FEATURES):
-            old.simulation.run_until(3_000)
-            assert SqlSession(old)("SELECT kw FROM daily ORDER BY time") == [(kw,) for kw in RIGHT]
+def test_views_wait_for_the_level_to_rise_and_are_then_corrected(old: Trial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    with patch.multiple(jobs, PAUSE_MS_MIN=45_000):
+        old.simulation.run_until(60_000)
+        assert SqlSession(old)("SELECT kw FROM daily") == [(WRONG,)] * 3
+        old.restart_all()
+        old.simulation.run_until(3_000)
+        assert SqlSession(old)("SELECT kw FROM daily ORDER BY time") == [(kw,) for kw in RIGHT]
