@@ -42,7 +42,7 @@ def server_classpath(version: str) -> str:
 def client_classpath(version: str) -> str:
     """Return the class path of the client, which is compiled if its sources have changed."""
     directory = BUILD / version / "client"
-    jars = _fetch(directory, [f"org.apache.iotdb:iotdb-session:{version}", "org.slf4j:slf4j-nop:2.0.9"])
+    jars = _fetch(directory, [f"org.apache.iotdb:iotdb-session:{version}", "org.slf4j:slf4j-nop:2.0.20"])
     sources = list(Path(__file__).parent.glob("*.java"))
     compiled = directory / "Versus.class"
     if not compiled.exists() or any(source.stat().st_mtime > compiled.stat().st_mtime for source in sources):
