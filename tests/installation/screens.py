@@ -18,9 +18,9 @@ WORKS, REVOKED, PAUSED = 200, 401, 403  # the HTTP statuses of a link
 DENIED = 803
 
 
-async def _share(edge: Sessions, screen: str, chart: str) -> str:
+async def _share(edge: Sessions, screen: str, chart: str | None) -> str:
     """Create or replace a screen, and return its new token."""
-    await edge.execute(f"CREATE OR REPLACE SCREEN {screen} CHARTS ('{chart}')")
+    await edge.execute(f"CREATE OR REPLACE SCREEN {screen}" + (f" CHARTS ('{chart}')" if chart else ""))
     return str((await edge.records(f"SHARE SCREEN {screen}"))[0]["Link"]).partition("token=")[2]
 
 
@@ -76,7 +76,7 @@ async def share_screen(installation: Installation, rng: Random) -> None:
     await _expect_listing(edge, "wall")
 
     await accounts.create_user("viewer")
-    token = await _share(edge, "given FOR USER viewer", chart)
+    token = await _share(edge, "given FOR USER viewer", None)  # who may read no table
     await _expect_link(edge, token, WORKS)
     await edge.execute("DROP PASSWORD FOR USER viewer")
     await _expect_link(edge, token, REVOKED)

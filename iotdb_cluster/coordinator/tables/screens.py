@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.access.screen_links import revoke_link
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.chart_sources import unreadable_source
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.meta import commands
@@ -52,6 +53,7 @@ class ScreenStatements:
         screen = (*self._owner(call.session.user if statement.user is None else statement.user), statement.name)
         match statement:
             case st.CreateScreen():
+                await self._check_new_charts(screen[0], statement)
                 command = commands.CreateScreen(*screen, statement.charts, statement.replace, statement.if_not_exists)
                 await self._propose(command)
                 return self._missing_table_warning(call.session, statement.charts)
@@ -113,6 +115,21 @@ class ScreenStatements:
         if (account := account_of(auth, user)) is None:
             raise semantic_error(f"user {user} does not exist: see LIST USER")
         return "" if user == auth.administrator else user, account
+
+    async def _check_new_charts(self, user: str, statement: st.CreateScreen) -> None:
+        """Refuse a chart that the owner cannot read. One that the screen has already does not block other changes."""
+        await self._node.meta.barrier(self._node.write_deadline())
+        screens = self._node.meta.state.screens.all()
+        old = next((screen for screen in screens if (screen.user, screen.name) == (user, statement.name)), None)
+        if not user or (old is not None and not statement.replace):  # the administrator reads everything
+            return
+        for text in statement.charts:
+            is_new = old is None or text not in old.charts
+            if is_new and (source := unreadable_source(self._node, user, parse_chart(text))) is not None:
+                raise semantic_error(
+                    f"the chart would stay empty, because the screen's owner {user} cannot read {source}: "
+                    "correct the chart, or give the owner a grant first"
+                )
 
     def _missing_table_warning(self, session: Session, charts: Sequence[str]) -> Completion | None:
         """Warn of a charted table that the session cannot see. That is no error, because a write may yet create it."""

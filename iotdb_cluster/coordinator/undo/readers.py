@@ -11,7 +11,7 @@ from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.auth.tag_conditions import condition_text
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.sql_names import sql_name, tree_name
-from iotdb_cluster.coordinator.undo.reaches import (
+from iotdb_cluster.coordinator.access.reaches import (
     EVERYTHING,
     Exposure,
     Reach,

@@ -116,17 +116,43 @@ def test_users_have_screens_of_their_own_and_the_administrator_manages_all(trial
     assert listed(root) == [("root", [])]
 
 
-def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: Trial) -> None:
+def test_a_chart_that_the_owner_cannot_read_is_refused_without_revealing_names(trial: Trial) -> None:
     root, anna = SqlSession(trial), SqlSession(trial, user="anna")
     root("CREATE TABLE without_sites (paid DOUBLE)")
-    create = f"CREATE OR REPLACE SCREEN typo CHARTS ('{ROOMS}', '{PRESSES}', 'database=plant&table={{}}')".format
-    assert not root.warnings(create("without_sites"))
-    (missing,) = anna.warnings(create("room"))
-    assert "'plant.room' does not exist" in missing
-    assert anna.warnings(create("without_sites")) == (missing.replace("room", "without_sites"),)
-    anna("DROP SCREEN typo")
-    root("DROP SCREEN typo")
+    create = f"CREATE OR REPLACE SCREEN typo FOR USER anna CHARTS ('{ROOMS}', 'database=plant&table={{}}')".format
+    refusals = set()
+    for sql, table in product((root, anna), ("room", "without_sites")):
+        with pytest.raises(CallerError, match=f"owner anna cannot read plant.{table}:") as refusal:
+            sql(create(table))
+        refusals.add((refusal.value.code, refusal.value.message.replace(table, "")))
+    assert len(refusals) == 1
+    assert "typo" not in [name for name, *_ in root("SHOW SCREENS")]
     root("DROP TABLE without_sites")
+
+    (missing,) = root.warnings("CREATE SCREEN typo CHARTS ('database=plant&table=room')")
+    assert "'plant.room' does not exist" in missing
+    root("DROP SCREEN typo")
+
+
+def test_a_chart_needs_a_filter_that_includes_a_granted_device(trial: Trial) -> None:
+    root = SqlSession(trial)
+    south, north = (f'{ROOMS}&where=["site","{site}"]' for site in ("south", "north"))
+    with pytest.raises(CallerError, match=r"cannot read these devices of plant\.rooms"):
+        root(f"CREATE SCREEN sites FOR USER anna CHARTS ('{south}')")
+    root(f"CREATE SCREEN sites FOR USER anna CHARTS ('{north}', '{south}&{north.rpartition('&')[2]}')")
+    root("DROP SCREEN sites FOR USER anna")
+
+
+def test_each_path_of_a_new_chart_needs_a_grant_but_a_stored_chart_stays(trial: Trial) -> None:
+    root, tree = SqlSession(trial), SqlSession(trial, tables=False)
+    create = "CREATE OR REPLACE SCREEN paths FOR USER anna CHARTS ({})".format
+    tree("GRANT READ_DATA ON root.hall.p1.** TO USER anna")
+    with pytest.raises(CallerError, match=r"cannot read root\.yard\."):
+        root(create(repr(PRESSES)))
+    root(create("'s=root.hall.*.temp'"))
+    tree("REVOKE READ_DATA ON root.hall.p1.** FROM USER anna")
+    root(create(f"'s=root.hall.*.temp', '{ROOMS}'"))
+    root("DROP SCREEN paths FOR USER anna")
 
 
 @pytest.mark.parametrize(
@@ -231,7 +257,10 @@ def test_a_token_has_the_current_grants_of_its_owner_and_ends_with_the_account()
         root = fill(trial)
         root("CREATE VIEW doubled AS SELECT time, site, 2 * paid AS paid FROM wages")
         doubled = "database=plant&table=doubled&all="
+        tree = SqlSession(trial, tables=False)
+        tree("GRANT READ_DATA ON root.** TO USER anna")
         token = share(root, "wall FOR USER anna", ROOMS, doubled, PRESSES)
+        tree("REVOKE READ_DATA ON root.** FROM USER anna")
         assert sites(trial, token) == sites(trial, token, doubled) == ["north"]
         assert read(trial, token, PRESSES, requests.SeriesPoints(["root.hall.p1.temp"], requests.Bounds())) == []
         root("REVOKE SELECT ON DATABASE plant WHERE site = 'north' FROM USER anna")
@@ -290,6 +319,7 @@ def test_links_end_when_another_account_resets_the_password(user: str, reset: st
     with Trial(7) as trial:
         root = fill(trial)
         root("CREATE USER helpdesk 'secret-1843'")
+        root("GRANT SELECT ON TABLE rooms TO USER helpdesk")
         SqlSession(trial, tables=False)("GRANT MANAGE_USER ON root.** TO USER helpdesk")
         anna = log_in(trial, "anna", "secret-1843")
         ended = [share(anna, "own", ROOMS), share(root, "given FOR USER anna", ROOMS)]
@@ -407,6 +437,7 @@ def test_a_restore_pauses_links_until_they_are_resumed(backup: tuple[dict[str, b
     with target_with(files) as target:
         root = SqlSession(target)
         root("CREATE USER anna 'another-person'")
+        root("GRANT SELECT ON ANY TO USER anna")
         replaced = share(root, "other FOR USER anna", ROOMS)
         tokens = tokens | {"local": share(root, "local", ROOMS)}
         assert "ALTER SCREENS RESUME" in str(run_job(target, "restore")["result"])

@@ -164,7 +164,9 @@ def test_a_customers_link_shows_only_their_devices_until_it_is_revoked(plant: Pl
     page.locator('.plot[data-episodes="2"]').wait_for()
     assert "south" not in page.inner_text("body")
 
-    plant.sql(f"CREATE OR REPLACE SCREEN wall FOR USER north CHARTS ('{ROOMS}', 'database=cold&table=missing')")
+    plant.sql("CREATE TABLE gone (site TAG, temp DOUBLE)")
+    plant.sql(f"CREATE OR REPLACE SCREEN wall FOR USER north CHARTS ('{ROOMS}', 'database=cold&table=gone')")
+    plant.sql("DROP TABLE gone")
     poll_until(page, page.get_by_text("This chart cannot be shown"))
     expect_texts(page.locator(".count b"), ["2 of 2", "?"])
 
@@ -298,6 +300,18 @@ def test_a_chart_becomes_a_shared_screen(plant: Plant, page: Any) -> None:
     page.get_by_text("This screen has no charts").wait_for()
     page.goto(link)
     expect_texts(page.locator(".wall h1"), ["Night Shift's"])
+
+
+def test_a_chart_that_the_screens_owner_cannot_read_is_not_added(plant: Plant, page: Any) -> None:
+    plant.sql("CREATE OR REPLACE SCREEN lobby FOR USER north")
+    page.goto(f"{plant.origin}/console/#explore?s=root.hall.p1.temp&last=2h")
+    log_in(page, "root", "root")
+    click(page, "Add to screen")
+    page.get_by_role("combobox", name="Screen").select_option(label="lobby (north)")
+    click(page, "Add chart")
+    page.get_by_role("dialog").get_by_text("owner north cannot read root.hall.p1.temp").wait_for()
+    assert [charts for name, _, charts, *_ in plant.rows("SHOW SCREENS") if name == "lobby"] == ["[]"]
+    plant.sql("DROP SCREEN lobby FOR USER north")
 
 
 def test_a_receiver_is_created_and_corrected_without_keeping_its_url(plant: Plant, page: Any) -> None:
