@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.findings import PROBLEM_MS, Finding
-from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
+from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB, PEER_BACKOFF_MS_MAX
 from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
@@ -43,6 +43,7 @@ from iotdb_cluster.sql.names import display_path
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
 MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must still send its report
+RECONNECT_MS = 2 * PEER_BACKOFF_MS_MAX
 TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 TOPICS_SHOWN_MAX = 10
 _WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or correct the cause; see docs/mqtt.md"
@@ -79,7 +80,7 @@ class Checkup:
         self._node.calls.serve(messages.CLOCK, self._serve_clock)
 
     async def _run(self, _: nodetool.RunCheckup) -> nodetool.ClusterCheckup:
-        nodes = await asyncio.gather(*map(self._check_member, self._node.meta.state.nodes))
+        nodes = await self._check_members()
         placement = await self._placement(nodetool.GetPlacement())
         gaps = _creation_gaps(self._node.meta.state)
         checkup = nodetool.ClusterCheckup(nodes, gaps, placement, self._sickness.findings())
@@ -88,6 +89,16 @@ class Checkup:
         if self._node.meta.state.links or self._node.meta.state.sites:
             checkup.replication = await check_links(self._node)
         return checkup
+
+    async def _check_members(self) -> list[nodetool.MemberCheckup]:
+        """Collect all reports. If a running node is not connected, do so again, because it may have just started."""
+        members = self._node.meta.state.nodes
+        rows = await asyncio.gather(*map(self._check_member, members))
+        running = {row.id for row in rows if row.report}
+        if all(running.isdisjoint(row.report.unreached) for row in rows if row.report):
+            return rows
+        await asyncio.sleep(RECONNECT_MS / 1000)
+        return await asyncio.gather(*map(self._check_member, members))
 
     async def _check_member(self, member: NodeRecord) -> nodetool.MemberCheckup:
         row = nodetool.MemberCheckup(member.id, member.address.text, str(member.state), member.level)
