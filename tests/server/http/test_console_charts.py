@@ -337,9 +337,13 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     expect_texts(cells, ["plug1", "9"])
     check_both_widths(page, tmp_path / "form")
     page.get_by_role("button", name="Create rule").click()
-    page.locator(".waiting").get_by_text("Edit rule").wait_for()
+    page.locator(".waiting").get_by_text("ready for a replay under the rule tasmota").wait_for()
+    assert "no rule matches" not in page.inner_text("#view")
+    page.screenshot(path=tmp_path / "ready.png")
     page.get_by_role("button", name="Replay all").click()
     page.get_by_text("1 replayed, 0 waiting").wait_for()
+    page.locator(".waiting").wait_for(state="hidden")
+    page.screenshot(path=tmp_path / "replayed.png")
     for plug, power in ("plug1", 11), ("plug2", 40), ("plug1", 12):
         send(plug, power)
     page.get_by_role("link", name="devices.tasmota").click()
@@ -351,7 +355,7 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     page.locator(".rules tr", has_text="3 stored").get_by_text("Edit").click()
     assert page.get_by_label("Part to keep").input_value() == "ENERGY"
     page.get_by_role("button", name="Replace rule").click()
-    page.get_by_text("Waiting for a message").wait_for()
+    page.get_by_text("No new message yet").wait_for()
     page.get_by_role("button", name="Drop").dblclick()
     page.screenshot(path=tmp_path / "rules.png")
     page.get_by_role("button", name="Drop rule").click()

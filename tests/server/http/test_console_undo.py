@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.browser import NEEDS_CHROMIUM, console_tab, expect_texts, start_page
+from tests.support.browser import NEEDS_CHROMIUM, console_tab, expect_texts, log_in, new_page, start_page
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
@@ -55,5 +55,16 @@ def test_a_statement_is_undone_after_a_confirmation(new_cluster: Callable[..., P
             assert sql("query", "SELECT temp FROM probes")["values"] == [[20]]
 
             caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": "INSERT INTO root.a.d(time, v) VALUES (1, 1)"}))
-            response = page.evaluate("async () => (await import('./server.js')).executeUpdate('DELETE FROM root.a.**')")
-            assert response["undo"].startswith("UNDO 3 reverts this")
+            page.get_by_role("link", name="Query", exact=True).click()
+            page.locator("textarea").fill("DELETE FROM root.a.** WHERE time < 5")
+            page.get_by_label("Database").select_option(index=0)
+            page.get_by_role("button", name="Run", exact=True).click()
+            page.locator(".outcomes").get_by_text("UNDO 3 reverts this").wait_for()
+
+            for statement in ("CREATE USER anna 'secret-1843'", "GRANT MAINTAIN ON root.** TO USER anna"):
+                caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": statement}))
+            with closing(new_page(page.context.browser)) as other:
+                other.goto(f"http://127.0.0.1:{port}/")
+                log_in(other, "anna", "secret-1843")
+                other.get_by_role("link", name="Cluster").wait_for()
+                assert not other.get_by_role("link", name="Undo").is_visible()

@@ -13,7 +13,7 @@ import { showQuery } from "./query/query.js";
 import { showReplication } from "./replication.js";
 import { showScreens } from "./screens/screens.js";
 import { showWall } from "./screens/wall.js";
-import { forgetLogin, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
+import { forgetLogin, isAdministrator, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
 import { showUndo } from "./undo.js";
 import { BROWSER_ZONE, isZone, rememberZone, timeZone, useZone } from "./zone.js";
 
@@ -28,7 +28,7 @@ const VIEWS = {
   replication: ["Links", showReplication],
   undo: ["Undo", showUndo],
 };
-const OPEN_VIEWS = ["explore", "query", "alerts", "screens"]; // the others need MAINTAIN
+const OPEN_VIEWS = ["explore", "query", "alerts", "screens"]; // the others need MAINTAIN, and Undo the administrator
 const WALL = "screen"; // the view of a screen's link, which has no login and no bar
 const isWall = currentLocation().view === WALL;
 const ACCOUNT_POLL_MS = 30_000;
@@ -54,8 +54,8 @@ function tabs() {
 const ignoreActiveTab = (event) => event.currentTarget.dataset.view === activeView?.name && event.preventDefault();
 
 function hideForbiddenTabs() {
-  for (const link of bar.querySelectorAll("nav a"))
-    link.hidden = !mayMaintain() && !OPEN_VIEWS.includes(link.dataset.view);
+  const mayOpen = (name) => (name === "undo" ? isAdministrator() : OPEN_VIEWS.includes(name) || mayMaintain());
+  for (const link of bar.querySelectorAll("nav a")) link.hidden = !mayOpen(link.dataset.view);
 }
 
 /** Loads the page again without its fragment, so that the next user finds no selection or cached name. */

@@ -14,6 +14,7 @@ import { closestRule, completed, draftOf, suggestRule } from "./suggestions.js";
 const POLL_MS = 3_000;
 const ROWS_MAX = 1_000;
 const SAMPLE_CHARS_MAX = 200;
+const NO_RULE = "no rule matches the topic"; // in the error of a message
 
 const shortened = (text) => (text.length > SAMPLE_CHARS_MAX ? `${text.slice(0, SAMPLE_CHARS_MAX)}…` : text);
 
@@ -34,7 +35,7 @@ export function showMqtt(view) {
       fill(editor).hidden = true;
       if (!isSaved) return;
       const isWaiting = rejections.some(({ waiting }) => waiting > 0);
-      const advice = isWaiting ? " Waiting messages keep their earlier error until you replay them." : "";
+      const advice = isWaiting ? " Replay the waiting messages to store them." : "";
       showOutcome(`The rule is saved, and applies from the next message on.${advice}`, false);
       reload();
     };
@@ -75,19 +76,20 @@ export function showMqtt(view) {
     confirm(`Discard the messages of ${topic}?`, "Discard messages", text, () => resolve("DISCARD", topic));
   }
 
-  function messageCells(message, count) {
+  function messageCells(message, count, explanation = message.error) {
     const latest = `latest: ${age(toMs(message.last_time, unitsPerMs))}, from ${message.sender}`;
     return [
       [make("b", {}, message.topic), make("small", {}, `${countOf(count, "message")}; ${latest}`)],
-      [make("code", {}, shortened(message.sample)), make("small", {}, message.error)],
+      [make("code", {}, shortened(message.sample)), make("small", {}, explanation)],
     ];
   }
 
   function waitingCells(message) {
     const { topic, waiting } = message;
     const dropped = message.messages - waiting;
+    const hasNewRule = message.rule && message.error.includes(NO_RULE);
     return [
-      ...messageCells(message, waiting),
+      ...messageCells(message, waiting, hasNewRule ? `ready for a replay under the rule ${message.rule}` : undefined),
       [
         ...ruleButtons(message),
         " ",
@@ -119,7 +121,7 @@ export function showMqtt(view) {
     return [
       [make("b", {}, rule.name), " → ", link, make("small", {}, rule.topic), make("small", {}, rule.options)],
       [
-        hasMessages ? `${number(rule.stored)} stored` : "Waiting for a message",
+        hasMessages ? `${number(rule.stored)} stored` : "No new message yet",
         rule.empty > 0 && `, ${number(rule.empty)} empty`,
         rule.skipped > 0 && `, ${number(rule.skipped)} skipped`,
         rule.diverted > 0 && `, ${number(rule.diverted)} used columns with a suffix`,
@@ -160,6 +162,7 @@ export function showMqtt(view) {
       headings: ["Rule and table", "Messages since the nodes started", ""],
       items: rules,
       render: ruleCells,
+      footnote: "Messages count when they arrive, and not again when they are replayed.",
       whenEmpty: "None. A rule stores the JSON or plain values of matching topics in a table.",
     });
   }
