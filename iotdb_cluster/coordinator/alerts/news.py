@@ -28,8 +28,8 @@ _STATES = {Notice.OPENED: State.OPEN, Notice.ENDED: State.ENDED, Notice.WITHDRAW
 def _is_retirement(alert: Table, tags: Sequence[str | None], end: int) -> bool:
     """Return whether a device was retired at the time at which its episode ends."""
     return any(
-        item.is_retirement and item.start == end and all(tags[position] in values for position, values in item.devices)
-        for item in (alert.alert.exemptions if alert.alert else ())
+        item.start == end and all(tags[position] in values for position, values in item.devices)
+        for item in (alert.alert.retirements if alert.alert else ())
     )
 
 

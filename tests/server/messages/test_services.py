@@ -6,6 +6,7 @@ import json
 import logging
 import subprocess
 import sys
+import time
 from dataclasses import replace
 from datetime import UTC
 from urllib.parse import unquote_plus, urlsplit
@@ -18,6 +19,7 @@ from iotdb_cluster.alerts.messages import Composer
 from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, Incident, Message, ReceiverKind
 from iotdb_cluster.server.messages import service_sender
 from iotdb_cluster.server.messages.messenger import NetworkMessenger
+from iotdb_cluster.server.messages.service_sender import ServiceSender
 from iotdb_cluster.server.messages.services import SERVICES, allowed_service
 from tests.server.messages.failing import failure_of
 from tests.support.message_sinks import SmtpSink, WebhookSink
@@ -56,6 +58,7 @@ class StubbedHttp:
 
     def __init__(self) -> None:
         self.status = 200
+        self.headers: dict[str, str] = {}
         self.respond = lambda _: None
         self.requests: list[requests.PreparedRequest] = []
         self.texts: list[str] = []
@@ -69,6 +72,7 @@ class StubbedHttp:
         fields = {"ok": True, "status": "success", "data": {"authToken": "a", "userId": "u"}, "requestId": "1"}
         fields |= {"room_id": "!r:example.com", "user_id": "@u:example.com"}
         response = requests.Response()
+        response.headers.update(self.headers)
         self.requests.append(request)
         response.status_code, content = self.respond(request) or (self.status, None)
         response.raw = io.BytesIO(content or (b"ok" if "slack" in request.url else json.dumps(fields).encode()))
@@ -164,6 +168,28 @@ async def test_matrix_creates_no_room_and_takes_an_identifier_as_written(messeng
 async def test_a_services_own_error_is_explained(messenger, http, url, status, response, reason):
     http.respond = lambda _: (status, response)
     assert reason in await failure_of(messenger.send(url, MESSAGE))
+
+
+@pytest.mark.slow
+async def test_a_pause_that_discord_asks_for_is_awaited_and_causes_no_duplicate(messenger, http):
+    times = []
+
+    def respond(_):
+        times.append(time.monotonic())
+        return (429, b"{}") if len(times) == 1 else None
+
+    http.respond, http.headers = respond, {"Retry-After": "2"}
+    await messenger.send("discord://1234/SECRET", MESSAGE)
+    refused_at, accepted_at = times
+    assert accepted_at - refused_at >= 1.5
+
+
+@pytest.mark.slow
+async def test_each_of_many_slow_recipients_has_its_own_time(http):
+    sender, url = ServiceSender(timeout_s=3), f"ntfy://h.example.com/{'/'.join(f't{number}' for number in range(16))}"
+    http.respond = lambda _: time.sleep(0.25)
+    await sender.send(url, MESSAGE, None)
+    assert len(http.requests) == 16
 
 
 async def test_a_chat_trusts_the_systems_authorities_and_logs_nothing(messenger, tls, authority, monkeypatch, caplog):
