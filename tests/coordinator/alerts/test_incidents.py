@@ -13,6 +13,7 @@ import pytest
 from iotdb_cluster.alerts import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.alerts import alert_record, channel, former_alerts
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind
 from tests.coordinator.alerts.harness import MINUTE, SECOND, AlertTrial
 from tests.support.simulated_sessions import SqlSession
@@ -222,3 +223,18 @@ def test_a_brief_episode_fires_long_enough_after_a_restart() -> None:
         trial.write("a", (0, -20))
         trial.poll(lambda: '"state":"ended"' in said(trial, ALERTMANAGER))
         assert histories(trial, ALERTMANAGER) == [OPEN, OPEN]
+
+
+@pytest.mark.slow
+@both_systems
+def test_incidents_from_before_an_upgrade_are_recorded_once_it_is_complete(url: str) -> None:
+    with pytest.MonkeyPatch.context() as previous_release:
+        previous_release.setattr("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
+        with paging(url) as trial:
+            trial.wait(2 * REPEAT_MS)
+            assert trial.state().receivers.named("hook").alerts == ()
+            previous_release.undo()
+            trial.restart_all()
+            trial.wait(2 * REPEAT_MS)
+            trial.sql("DROP ALERT warm")
+            until_histories(trial, url, RESOLVED, RESOLVED)
