@@ -130,7 +130,7 @@ def _without_sort_key(field: RelationField, order: Sequence[OrderTerm]) -> Relat
     derivation = field.value.derivation
     if derivation is None or any(key.sql == field.value.sql for key in order):
         return field
-    return replace(field, value=SqlValue(Sql("(' ' || {})", derivation.text), NUMERIC))
+    return replace(field, value=SqlValue(derivation.marked(Sql("(' ' || {})", derivation.text)), NUMERIC))
 
 
 def _without_ambiguous_copies(source: Relation) -> Relation:

@@ -19,6 +19,7 @@ from iotdb_cluster.runtime.cancellation import interruptible, is_inline
 from iotdb_cluster.storage.statistics.states import Needs, States, reduce_points
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read
+from iotdb_cluster.table_sql.execute.rounded_numerics import rounded_numerics
 from iotdb_cluster.table_sql.plan.operators import (
     CalendarWindow,
     ColumnSource,
@@ -32,6 +33,7 @@ from iotdb_cluster.table_sql.plan.operators import (
     ReduceRows,
     RepeatedConstant,
     RequireWholeGroups,
+    RoundedNumeric,
     SortColumn,
     SortRows,
     StateMean,
@@ -204,6 +206,8 @@ def _column(source: ColumnSource, rows: OperatorRows) -> Cells:
             if kind.stored_type.width:
                 return Column.of(kind.stored_type, [constant])[zeros]
             return array_of([constant], kind).dictionary_encode().take(integer_array(zeros))
+        case RoundedNumeric(number, digits, places):
+            return rounded_numerics(column_of(_column(number, rows)), digits, places)
         case _:
             return evaluate_term(source, {name: each for name, each in columns.items() if isinstance(each, Column)})
 

@@ -177,6 +177,23 @@ def rounding(rounded: Sql, *arguments: Sql) -> Sql:
     return rounded if indexes is None else Rounding(rounded, indexes)
 
 
+class NumericRounding(Sql):
+    """PostgreSQL's `round(x::numeric, places)` of a float with `digits` reliable digits. `path` leads to x."""
+
+    __slots__ = ("digits", "path", "places")
+
+    def __init__(self, rounded: Sql, number: Sql, digits: int, places: int) -> None:
+        self._set(rounded.template, rounded.operands)
+        self.path = _path_to(number, rounded, PATH_NODES_MAX)
+        self.digits = digits
+        self.places = places
+
+    @property
+    def number(self) -> Sql:
+        """The float, or an empty expression if it has no node of its own, or something around it was replaced."""
+        return _at_path(self, self.path) if self.path else EMPTY
+
+
 def _operand_indexes(sql: Sql, operands: Sequence[Sql]) -> list[int] | None:
     indexes = {id(operand): index for index, operand in enumerate(sql.operands)}
     return [indexes[id(each)] for each in operands] if all(id(each) in indexes for each in operands) else None
@@ -220,12 +237,7 @@ class Monotonic(Sql):
     @property
     def operand(self) -> Sql:
         """The part, or an empty expression if something that contained it has been replaced."""
-        node: Sql = self
-        for template, index in self.path:
-            if node.template != template:
-                return EMPTY
-            node = node.operands[index]
-        return node
+        return _at_path(self, self.path)
 
 
 class MeanOfState(Sql):
@@ -305,3 +317,11 @@ def _path_to(part: Sql, node: Sql, length_max: int) -> list[tuple[str, int]] | N
         if (rest := _path_to(part, operand, length_max - 1)) is not None:
             return [(node.template, index), *rest]
     return None
+
+
+def _at_path(node: Sql, path: Sequence[tuple[str, int]]) -> Sql:
+    for template, index in path:
+        if node.template != template:
+            return EMPTY
+        node = node.operands[index]
+    return node

@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.text_patterns import TextPatterns, in_any_case, one_of
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.decimals import sortable_text
-from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast
+from iotdb_cluster.table_sql.expressions.nodes import CaseChange, Cast, NumericRounding
 from iotdb_cluster.table_sql.expressions.preimages import DoubleRounding, Step
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTests
 from iotdb_cluster.table_sql.expressions.tree import (
@@ -136,6 +136,11 @@ class NumericDerivation:
     text: Sql  # the number without its sort key
     float_source: SqlValue | None = None
     quotient_of: tuple[SqlValue, SqlValue] | None = None  # set if both have a fixed scale
+    rounding: tuple[Sql, int, int] | None = None  # the float, digits and places of a `NumericRounding`
+
+    def marked(self, numeric: Sql) -> Sql:
+        """Return the SQL of the NUMERIC, in a form by which a program recognizes it."""
+        return numeric if self.rounding is None else NumericRounding(numeric, *self.rounding)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,10 @@ from functools import partial
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.programs import SERIES_MAX
+from iotdb_cluster.table_sql.expressions.nodes import NumericRounding
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, Type
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC, Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_tuple
 from iotdb_cluster.table_sql.optimize.direct_reads import (
@@ -29,6 +30,7 @@ from iotdb_cluster.table_sql.plan.operators import (
     FilterRows,
     ProjectRows,
     ReduceRows,
+    RoundedNumeric,
 )
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, ProgramInput, TableProgram
 from iotdb_cluster.table_sql.plan.query import QueryPlan
@@ -38,6 +40,7 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.layout import field_series
 from iotdb_cluster.tables.scans.value_tests import ValueTest
 
+ROUNDED_PLACES_MAX = 6  # with more, Arrow writes small numbers with an exponent
 _FIRST_NAME = 1 << 30  # of the columns that only a program has, so that it does not renumber those of the plan
 
 
@@ -75,6 +78,7 @@ class _ProgramBuilder(OperatorBuilder):
         self._terms = TermColumns(self._type_of, with_rounding=True)
         self._grouping_labels: tuple[str, ...] = ()
         self._is_latest = False
+        self._is_at_root = False  # no later node reads the columns that are added
 
     def build(self, nodes: Sequence[PlanNode]) -> Late[TableProgram]:
         scan = self._table
@@ -118,6 +122,7 @@ class _ProgramBuilder(OperatorBuilder):
         if isinstance(node, Filter):
             self._filter(node.conditions)
             return
+        self._is_at_root = node is self._plan.root
         super().add(node)
         if isinstance(node, Select):
             self._types = {name: value.type for name, value in node.outputs.items()}
@@ -139,6 +144,22 @@ class _ProgramBuilder(OperatorBuilder):
     def _project(self, sources: dict[str, Late[ColumnSource]]) -> None:
         if sources:
             self.operators.append(derive(ProjectRows, late_dict(sources), True))
+
+    def result(self, value: SqlValue) -> str:
+        """Return the column of a result. A rounded NUMERIC is already the text that the client gets."""
+        root, columns = self._plan.root, value.sql.columns
+        output = root.outputs[columns[0]] if isinstance(root, Select) and len(columns) == 1 else None
+        if output is not None and value.type is NUMERIC and isinstance(output.sql.unwrapped(), NumericRounding):
+            return columns[0]
+        return super().result(value)
+
+    def _typed_source(self, sql: Sql, kind: Type) -> Late[ColumnSource]:
+        if not isinstance(rounding := sql.unwrapped(), NumericRounding) or not self._is_at_root:
+            return super()._typed_source(sql, kind)
+        number = numeric_term(self._terms, rounding.number)
+        if number is None or number.type not in FLOATS or rounding.places > ROUNDED_PLACES_MAX:
+            raise NoOperatorError
+        return derive(RoundedNumeric, number.term, rounding.digits, rounding.places)
 
     def _source(self, expression: Sql | RowPick) -> Late[ColumnSource]:
         if not isinstance(expression, RowPick) and not expression.unwrapped().name:

@@ -61,7 +61,17 @@ class RepeatedConstant(NamedTuple):
     type: ClientType
 
 
-type ColumnSource = str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | Term
+class RoundedNumeric(NamedTuple):
+    """The text of a float that is rounded as in `NumericRounding`."""
+
+    number: Term
+    digits: int
+    places: int
+
+
+type ColumnSource = (
+    str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | RoundedNumeric | Term
+)
 
 
 class SortColumn(NamedTuple):

@@ -91,7 +91,7 @@ def _derived(derivation: NumericDerivation) -> SqlValue:
     negative = f"concat('B', 90001 - {point}, translate({digits}, '0123456789-', '9876543210'), '~ ', t)"
     positive = f"concat('C', 9999 + {point}, {digits}, ' ', t)"
     body = f"CASE {specials} WHEN t >= '0' THEN {positive} WHEN t < '0' THEN {negative} END"
-    return SqlValue(Sql("({})", bind(body, t=derivation.text)), NUMERIC, derivation=derivation)
+    return SqlValue(derivation.marked(Sql("({})", bind(body, t=derivation.text))), NUMERIC, derivation=derivation)
 
 
 def to_varying(value: SqlValue) -> SqlValue:
@@ -131,7 +131,7 @@ def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -
     if operation == "floor" and left.derivation and left.derivation.quotient_of:
         return _floored_quotient(*left.derivation.quotient_of)
     if operation == "round" and right.constant in range(DECIMAL_SCALE_MAX):
-        return from_text(_rounded_text(left, right.constant))
+        return _rounded(left, right.constant)
     if (attempt := _short_operation(operation, left, right)) is None:
         return python_operation(operation, left, right)
     text = bind(
@@ -144,6 +144,12 @@ def numeric_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -
 def python_operation(operation: str, left: SqlValue, right: SqlValue = _ZERO) -> SqlValue:
     """Apply an operation in Python, which is slow for each row but quick to plan."""
     return from_text(Sql("exact_numeric('{}', {}, {})", operation, numeric_text(left), numeric_text(right)))
+
+
+def _rounded(value: SqlValue, scale: int) -> SqlValue:
+    source = None if value.derivation is None else value.derivation.float_source
+    rounding = None if source is None else (source.sql, _RELIABLE_DIGITS[source.type], scale)
+    return _derived(NumericDerivation(Sql("({})", _rounded_text(value, scale)), rounding=rounding))
 
 
 def _rounded_text(value: SqlValue, scale: int) -> Sql:
