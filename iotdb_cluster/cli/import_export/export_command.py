@@ -81,7 +81,6 @@ def _tree_pages(connection: ServerConnection, query: str) -> Generator[ResultPag
 @click.option("--zone", help="Zone for times, such as UTC (default: this machine's).")
 @click.option("--numbers", is_flag=True, help="Write times as integers in the server's precision.")
 @click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
-@click.option("--dialect", type=click.Choice(["current"]), hidden=True, expose_value=False)
 @click.option("--database", help="Query the tables of this database. QUERY can then be the name of a table.")
 @connection_options
 def export_command(

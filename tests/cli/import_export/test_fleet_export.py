@@ -144,6 +144,6 @@ def test_export_selects_the_same_series_as_the_shell(connection: ServerConnectio
     assert export(port, "select * from root.y.a", "--numbers").output == "Time,root.y.a.v\n1,1.5\n"
     assert export(port, "select count(*) from root.y.a group by level = 1").output.split()[-1] == "1"
     for query in ("select ** from root.y.a", "root.y.a"):
-        header = export(port, query, "--dialect", "current").output.splitlines()[0]  # as the console suggests it
+        header = export(port, query).output.splitlines()[0]
         assert sorted(header.split(",")) == ["Time", "root.y.a.b.v", "root.y.a.v"]
     assert export(port, "select * from root.y.a", "--dialect", "0.12").exit_code == 2

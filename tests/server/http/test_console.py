@@ -143,7 +143,7 @@ def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int
     field = page.get_by_label("SQL")
     field.fill("INSERT INTO root.x.d(v) VALUES (1); SELECT t FROM root.plant.boiler1")
     field.press("Control+Shift+Enter")
-    page.get_by_text("iotdb export --dialect current").wait_for()
+    page.get_by_text("iotdb export", exact=True).wait_for()
     field.fill("DELETE FROM root.x.d.v")
     page.get_by_label("Database").select_option("information_schema")
     page.get_by_role("button", name="show 20,000").click()

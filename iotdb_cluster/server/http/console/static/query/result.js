@@ -104,7 +104,7 @@ export async function showResult(parent, result, { took, again, database, catalo
       "more rows are available: ",
       again && button(`show ${number(MORE_ROWS)}`, () => again(MORE_ROWS), { class: "link" }),
       again ? "or export all with " : "export all with ",
-      make("code", {}, `iotdb export ${database ? `--database ${shellWord(database)}` : "--dialect current"}`),
+      make("code", {}, database ? `iotdb export --database ${shellWord(database)}` : "iotdb export"),
     );
   const wide =
     columns.length > COLUMNS_MAX &&
