@@ -11,7 +11,7 @@ from pathlib import Path
 
 PRIVATE_DIRECTORIES = ("/etc", "/opt", "/var")
 COMMAND_S_MAX = 600
-PATH = "/opt/iotdb/bin:/opt/stand-ins:/usr/sbin:/usr/bin:/sbin:/bin"
+PATH = "/opt/iotdb/bin:/opt/stand-ins:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Machine:
