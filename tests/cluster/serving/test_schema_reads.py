@@ -25,9 +25,13 @@ class Tree(SchemaTree):
 
     def snapshot(self) -> Any:
         view = super().snapshot()
+        self.change()
+        return view
+
+    def change(self) -> None:
         if self.changing:
             self.create_series(SeriesSpec.default(f"root.sg.d{len(self)}.s", DataType.INT32))
-        return view
+        self.changing = False
 
 
 def responses(tree: Tree, read: Any, count: int) -> list[Any]:
@@ -49,6 +53,7 @@ def responses(tree: Tree, read: Any, count: int) -> list[Any]:
             tree.changing = number % 2 == 0
             (response,) = await node.calls.call(node.id, READ_SCHEMA, request, Deadline(node.world, 1_000))
             values.append(read.decode(response.value))
+            tree.change()  # a cached result needs no snapshot
         await asyncio.sleep(0)
         return values
 
