@@ -25,7 +25,7 @@ class Panes:
 
     def __init__(self, starts: Int64Array, ends: Int64Array) -> None:
         self.starts, self.ends = starts, ends
-        self.overlap = not (starts[1:] > ends[:-1]).all()
+        self.overlap = len(starts) > 1 and not (starts[1:] > ends[:-1]).all()
         if not self.overlap:
             return
         last = ends.max()

@@ -150,9 +150,11 @@ class WindowRows(Operator):
 
         def aggregate(rows: RowBatch, arguments: FlatArguments) -> RowBatch:
             frame, (starts, ends, times), states = frame_of(order, rows), arguments.windows, []
+            panes = Panes(starts, ends)
             for value, needs in inputs.values():
                 column = value.compute(frame) if len(rows.times) else Column.nulls(value.kind.type, 0)
-                states.append(partials.of_points(rows.times, column, starts, ends, needs))
+                states.append(partials.of_points(rows.times, column, panes.starts, panes.ends, needs))
+            states = combine_panes(states, panes)
             return RowBatch(times, [finish(states[index]) for finish, index in finishing])
 
         flat.steps.append(aggregate)

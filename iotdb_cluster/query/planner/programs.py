@@ -51,7 +51,7 @@ def may_flatten(query: Query) -> bool:
     """Return whether a query has only clauses that a flat plan can have."""
     grouping = query.grouping
     if isinstance(grouping, GroupByTime):
-        if grouping.interval.months or grouping.step.months or grouping.step.fixed < grouping.interval.fixed:
+        if grouping.interval.months or grouping.step.months:
             return False
     elif grouping is not None:
         return False
