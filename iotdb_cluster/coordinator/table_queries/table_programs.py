@@ -50,12 +50,13 @@ class TablePrograms:
         version = schema.state.version(location.epoch, self._node.driver.groups[location.group].generation)
         choices = tuple([(table.by_name[name].id, values) for name, values in program.choices.items()])
         labels = tuple([(column.id, name in rows.grouping_labels) for name, column in rows.labels.items()])
-        key = schema.database.id, choices, labels, bool(program.bounds), granted
+        tests = program.device_tests, *[column.id for column in rows.tested]
+        key = schema.database.id, choices, tests, labels, bool(program.bounds), granted
         if (cached := self._devices.get(key)) is not None and cached[0] == version:
             return cached[1]
         if (devices := select_devices(program, table, schema.tree, granted)) is None:
             raise Abandoned
-        names = [*devices.paths, *(value for _, values in choices for value in values)]
+        names = [*devices.paths, *program.device_tests, *(value for _, values in choices for value in values)]
         size = KIB + granted.size_bytes + NAME_BYTES * len(names) + sum(map(len, names))
         self._devices.put(key, (version, devices), size + sum([label.nbytes for label in devices.labels]))
         return devices

@@ -14,11 +14,12 @@ from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.table_sql.execute.device_verdicts import record_verdicts
 from iotdb_cluster.table_sql.execute.engine import VECTOR_ROWS, EngineConnection, EngineInput
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, STRING
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
 from iotdb_cluster.table_sql.parse.literals import QueryText
-from iotdb_cluster.table_sql.plan.scans import DevicePredicate, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import DevicePredicate, ScanPlan, tested_labels
 from iotdb_cluster.tables.arrays import from_arrow, integer_array, string_lengths, to_arrow, to_int64
 from iotdb_cluster.tables.scans.interface import DeviceList
 
@@ -41,8 +42,7 @@ def select_devices(
     devices: DeviceList, plan: ScanPlan, connection: EngineConnection, statement: QueryText
 ) -> DeviceList:
     """Return the devices that a scan must read. Raises CallerError."""
-    tested = [label for test in plan.device_tests for label in test.labels.values()]
-    arrays = [devices.labels[label] for label in (*plan.choices, *tested)]
+    arrays = [devices.labels[label] for label in (*plan.choices, *tested_labels(plan.device_tests))]
     for label, strings in interruptible(plan.choices.items()):
         wanted = to_arrow(Column.of(DataType.TEXT, [text.encode(errors="replace") for text in strings]), STRING)
         matches = np.asarray(from_arrow(pc.is_in(devices.labels[label], value_set=wanted), BOOLEAN).values)
@@ -57,6 +57,7 @@ def select_devices(
             KIB // 8 + len(text) for strings in plan.choices.values() for text in strings
         )
         _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
+        record_verdicts(plan.device_tests, devices, cached[1])
     return devices.take(cached[1])
 
 

@@ -52,6 +52,7 @@ from iotdb_cluster.table_sql.plan.scans import (
     SystemRows,
     TopRows,
     WindowStates,
+    tested_labels,
 )
 from iotdb_cluster.tables.arrays import LABEL_TYPE, from_arrow, integer_array, labels_at, to_int64
 from iotdb_cluster.tables.catalog import TableColumn
@@ -345,7 +346,7 @@ def _by_spans(plan: ScanPlan, reader: TableReader) -> tuple[ScanPlan, TableReade
 
 def _wanted_devices(plan: ScanPlan, columns: Collection[str]) -> DeviceFilter:
     tags = {tag.name: plan.choices[tag.name] for tag in plan.table.tags if tag.name in plan.choices}
-    tested = [label for test in plan.device_tests for label in test.labels.values()]
+    tested = tested_labels(plan.device_tests)
     tested += [column.name for column in plan.fragment.inputs.values()] if plan.fragment else ()
     tested += plan.neighbors.partition if plan.neighbors else ()
     return DeviceFilter(tags, {*columns, *plan.choices, *plan.batch_labels, *tested}, plan.low, plan.high)

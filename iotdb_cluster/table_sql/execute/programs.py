@@ -11,10 +11,11 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.dates import invalid_dates
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, Program, ProgramRows
+from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, NotAProgram, Program, ProgramRows
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.storage import ValueBounds
+from iotdb_cluster.table_sql.execute.device_verdicts import known_verdicts
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.operators import OperatorRows, run_operators
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, TableProgram
@@ -40,20 +41,27 @@ class ProgramDevices(NamedTuple):
 def select_devices(
     program: TableProgram, table: Table, tree: SchemaView, granted: GrantedDevices
 ) -> ProgramDevices | None:
-    """Return the devices that a program reads, or None if they are too many, or cannot be found quickly."""
-    labels, choices = program.input.labels, program.choices
+    """Return the devices that a program reads, or None if they are too many, or cannot be found quickly.
+
+    Raises NotAProgram if the engine has yet to evaluate the program's conditions on devices.
+    """
+    labels, choices, tested = program.input.labels, program.choices, program.input.tested
+    verdicts = known_verdicts(program.device_tests)
+    if verdicts is None:
+        raise NotAProgram
     tags = {name: values for name, values in choices.items() if table.by_name[name].category is Category.TAG}
     devices_max = FILTERED_DEVICES_MAX if program.bounds else DEVICES_MAX
-    listed_max = devices_max if len(tags) == len(choices) else FILTERED_DEVICES_MAX
-    columns = [*labels.values(), *map(table.by_name.__getitem__, choices)]
+    listed_max = devices_max if len(tags) == len(choices) and not tested else FILTERED_DEVICES_MAX
+    columns = [*labels.values(), *map(table.by_name.__getitem__, choices), *tested]
     if (listed := find_devices(tree, table, tags, columns, listed_max, granted)) is None:
         return None
-    chosen = {
-        path: values
+    passes = {
+        path: verdicts.get(tuple(values[len(labels) + len(choices) :]))
         for path, values in listed.items()
         if all(map(frozenset.__contains__, choices.values(), values[len(labels) :]))
     }
-    if len(chosen) > devices_max:
+    chosen = {path: listed[path] for path, verdict in passes.items() if verdict}
+    if len(chosen) > devices_max or None in passes.values():
         return None
     by_name = {name: [values[index] for values in chosen.values()] for index, name in enumerate(labels)}
     firsts: dict[tuple[str | None, ...], int] = {}

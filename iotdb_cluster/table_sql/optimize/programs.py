@@ -13,6 +13,7 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC, Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_tuple
+from iotdb_cluster.table_sql.generate.expressions import expression_sql
 from iotdb_cluster.table_sql.optimize.direct_reads import (
     NoOperatorError,
     OperatorBuilder,
@@ -34,7 +35,7 @@ from iotdb_cluster.table_sql.plan.operators import (
 )
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, ProgramInput, TableProgram
 from iotdb_cluster.table_sql.plan.query import QueryPlan
-from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan, StateColumns
+from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan, StateColumns, tested_labels
 from iotdb_cluster.table_sql.plan.table_rows import FilteredScan
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.layout import field_series
@@ -57,7 +58,9 @@ def compile_program(plan: QueryPlan) -> None:
     scan = source.scan
     if type(scan.form) is not AllRows or scan.table.view is not None:
         return
-    if scan.device_tests or scan.range_tests or scan.precedes_range or len(scan.columns) > SERIES_MAX:
+    if scan.range_tests or scan.precedes_range or len(scan.columns) > SERIES_MAX:
+        return
+    if any(test.is_optional for test in scan.device_tests):
         return
     try:
         plan.program = _ProgramBuilder(plan, scan).build(nodes[::-1])
@@ -99,6 +102,7 @@ class _ProgramBuilder(OperatorBuilder):
             [(name, kind.stored_type) for name, kind in series.items()],
             {name: column for name, column in columns.items() if scan.is_label(name)},
             self._grouping_labels,
+            [scan.table.by_name[label] for label in tested_labels(scan.device_tests)],
             end_rows,
             self._is_latest,
         )
@@ -107,7 +111,8 @@ class _ProgramBuilder(OperatorBuilder):
             for name, column in fields.items()
             if column.name in scan.bounds
         }
-        arguments = *map(scan.late, ("low", "high", "choices")), late_dict(bounds), late_tuple(self.operators)
+        tests = late_tuple(expression_sql(test.condition.sql) for test in scan.device_tests)
+        arguments = *map(scan.late, ("low", "high", "choices")), tests, late_dict(bounds), late_tuple(self.operators)
         return derive(partial(TableProgram, rows), *arguments, tuple(map(self.result, self._plan.results)))
 
     def _end_rows(self, node: PlanNode) -> int:

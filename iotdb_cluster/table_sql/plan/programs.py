@@ -15,7 +15,8 @@ DEVICE_GROUP = "device_group"  # the input column that numbers the combinations 
 class ProgramInput(NamedTuple):
     """The columns that a program reads, by their names in the plan, and the rows that it needs; see `Program`.
 
-    `fields` has the positions of each field's `series`, and `grouping_labels` the names of some `labels`.
+    `fields` has the positions of each field's `series`, and `grouping_labels` the names of some `labels`. `tested` are
+    the tags and attributes that the program's `device_tests` read.
     """
 
     time: str
@@ -23,6 +24,7 @@ class ProgramInput(NamedTuple):
     series: Sequence[SeriesKey]
     labels: Mapping[str, TableColumn]
     grouping_labels: tuple[str, ...]
+    tested: Sequence[TableColumn]
     end_rows: int
     is_latest: bool
 
@@ -30,6 +32,7 @@ class ProgramInput(NamedTuple):
 class TableProgram(NamedTuple):
     """Operators that run over the rows of a query's only scan, before any other work is pushed into it.
 
+    `device_tests` has the SQL of the conditions on tags and attributes that are not `choices`.
     `bounds` has the range that the filters imply for some of the input's series, by their positions.
     """
 
@@ -37,6 +40,7 @@ class TableProgram(NamedTuple):
     low: int
     high: int
     choices: Mapping[str, frozenset[str]]
+    device_tests: tuple[str, ...]
     bounds: Mapping[int, tuple[float, float]]
     operators: Sequence[PhysicalOperator]
     results: Sequence[str]

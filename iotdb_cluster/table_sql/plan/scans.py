@@ -45,6 +45,11 @@ class DevicePredicate:
     sql: str = ""
 
 
+def tested_labels(tests: Sequence[DevicePredicate]) -> list[str]:
+    """Return the tags and attributes that tests read, in the order of the names that their SQL has for them."""
+    return [label for _, label in sorted({pair for test in tests for pair in test.labels.items()})]
+
+
 @dataclass(frozen=True, slots=True)
 class TimeLimit:
     """A LIMIT pushed into a scan: only the oldest or newest `rows` rows and their ties are needed.

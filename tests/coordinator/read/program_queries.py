@@ -7,6 +7,15 @@ SPAN_MS = 5 * PARTITION_MS
 EXPIRED_MS = 86_400_000  # the age of the rows that a TTL of an hour hides
 SITES, METERS = "ab", ("m1", "m2", "m 3", "é")
 DEVICES = ("root.p.d1", "root.p.d2", "root.p.d2.inner", "root.q.d1")
+DEVICE_TESTS = (
+    "meter LIKE 'm%'",
+    "meter LIKE '_'",
+    "site LIKE '_'",
+    "meter IS NULL",
+    "owner <> 'ann'",
+    "(owner = 'bob' OR meter > site)",
+    "(meter = 'm2' OR owner > site)",
+)
 TABLE = (
     "CREATE TABLE m (site TAG, meter TAG, owner ATTRIBUTE, kw DOUBLE, f FLOAT, n INT32, ok BOOLEAN, s STRING, day DATE)"
 )
@@ -106,6 +115,7 @@ class Generator:
         site, meter = f"site = '{self.one(*SITES)}'", f"meter = '{self.one(*METERS)}'"
         tests = [
             self.one(f"{site} AND {meter}", f"{site} AND {meter}", site, meter, "owner = 'ann'", ""),
+            self.one(*[""] * 8, *DEVICE_TESTS),
             self.one(self.span(), self.span(), ""),
             self.one("", "", "", "kw > 2", "kw * 2 < f + 3", "(s = 'x' OR ok)", "n IS NOT NULL", "f <= 4.5"),
         ]

@@ -169,6 +169,8 @@ PANELS = [
     "SELECT kw AS power FROM m WHERE meter = 'm1' AND time > now() - 1h ORDER BY time DESC LIMIT 1",
     "SELECT date_bin(1h, time) AS hour, round(avg(kw * 1000), 1) FROM m WHERE site = 'a' AND n > 0 GROUP BY 1",
     "SELECT date_bin(1mo, time), count(*) FROM m WHERE owner = 'ann' GROUP BY 1 HAVING sum(kw) / 2 > 0",
+    "SELECT meter, max(kw) FROM m WHERE meter LIKE 'm%' AND owner <> 'bob' GROUP BY 1",
+    "SELECT avg(kw) FROM root.p.d1 GROUP BY ([0, 2000000000000), 999d, 333d)",
     "SELECT meter, last(kw) FROM m GROUP BY meter ORDER BY 2 DESC",
     "SELECT time, meter FROM m WHERE kw > 2 ORDER BY 1 DESC",
     "SELECT max(watts) FROM watts WHERE meter = 'm1'",
@@ -200,7 +202,28 @@ def test_the_forms_of_real_panels_are_programs_also_under_a_grant_by_tag(monkeyp
         SqlSession(trial, tables=False)("GRANT READ_DATA ON root.p.** TO USER anna")
         sessions = [(text, SqlSession(trial, 1, user, tables="root" not in text)) for text in PANELS for user in USERS]
         assert [text for text, sql in sessions if not comparison.check(sql, text)] == []
-        assert SqlSession(trial, 1, "anna")(PANELS[3]) == [("m1", 2.5)]
+        assert SqlSession(trial, 1, "anna")(PANELS[5]) == [("m1", 2.5)]
+
+
+def test_conditions_on_devices_follow_new_devices_and_attributes(monkeypatch):
+    with cluster(1) as trial:
+        comparison, sql = Comparison(trial, monkeypatch), SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql(TABLE)
+        texts = [f"SELECT kw FROM m WHERE {label} LIKE 'x%' ORDER BY kw" for label in ("site", "meter", "owner")]
+        for statement, expected in (
+            ("INSERT INTO m (time, site, meter, kw) VALUES (1, 'x', 'y', 1), (1, 'y', 'x', 2)", ([1], [2], [])),
+            (
+                "INSERT INTO m (time, site, meter, kw) VALUES (1, 'x2', 'x2', 3), (1, 'z', null, 4)",
+                ([1, 3], [2, 3], []),
+            ),
+            ("UPDATE m SET owner = 'xavier' WHERE site = 'z'", ([1, 3], [2, 3], [4])),
+            ("UPDATE m SET owner = 'zoe' WHERE site = 'z'", ([1, 3], [2, 3], [])),
+        ):
+            sql(statement)
+            for text, values in zip(texts, expected, strict=True):
+                assert [kw for (kw,) in sql(f"{text}  ")] == values  # before the engine has seen the change
+                assert comparison.check(sql, text)
 
 
 def test_a_stored_date_that_does_not_exist_is_read_alike_on_both_paths(monkeypatch):
