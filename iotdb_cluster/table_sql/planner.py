@@ -17,7 +17,15 @@ from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import Type, client_type
-from iotdb_cluster.table_sql.expressions.variables import Late, Variable, late_dict, late_record, late_tuple, pinned
+from iotdb_cluster.table_sql.expressions.variables import (
+    Late,
+    Variable,
+    derive,
+    late_dict,
+    late_record,
+    late_tuple,
+    pinned,
+)
 from iotdb_cluster.table_sql.generate.expressions import expression_sql
 from iotdb_cluster.table_sql.generate.fragments import fragment_of
 from iotdb_cluster.table_sql.generate.outline import outline
@@ -131,7 +139,7 @@ def _generate(
         staged=staged_sql(plan),
         tables=tables,
         direct=plan.direct,
-        program=None if workspace.statement.explain else plan.program,
+        program=None if workspace.statement.explain else _finished_program(plan),
         operations=plan.operations(),
         outline=list(outline(plan)) if workspace.statement.explain else (),
         used_column_count=len(used),
@@ -143,6 +151,14 @@ def _generate(
 
 def _with_views(executed: QueryText, views: tuple[QueryText, ...]) -> QueryText:
     return replace(executed, views=views)
+
+
+def _finished_program(plan: QueryPlan) -> Late[TableProgram] | None:
+    """Return a plan's program with the generated SQL of its tests of devices."""
+    if plan.program is None or not plan.program_tests:
+        return plan.program
+    tests = late_tuple(map(expression_sql, plan.program_tests))
+    return derive(lambda program, sql: program._replace(device_tests=sql), plan.program, tests)
 
 
 def _finished_scan(scan: ScanPlan, used: Collection[str], workspace: Workspace) -> Late[ScanPlan]:

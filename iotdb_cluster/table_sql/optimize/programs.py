@@ -13,7 +13,6 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC, Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_tuple
-from iotdb_cluster.table_sql.generate.expressions import expression_sql
 from iotdb_cluster.table_sql.optimize.direct_reads import (
     NoOperatorError,
     OperatorBuilder,
@@ -64,6 +63,7 @@ def compile_program(plan: QueryPlan) -> None:
         return
     try:
         plan.program = _ProgramBuilder(plan, scan).build(nodes[::-1])
+        plan.program_tests = [test.condition.sql for test in scan.device_tests]
     except NoOperatorError:
         plan.program = None
 
@@ -111,8 +111,7 @@ class _ProgramBuilder(OperatorBuilder):
             for name, column in fields.items()
             if column.name in scan.bounds
         }
-        tests = late_tuple(expression_sql(test.condition.sql) for test in scan.device_tests)
-        arguments = *map(scan.late, ("low", "high", "choices")), tests, late_dict(bounds), late_tuple(self.operators)
+        arguments = *map(scan.late, ("low", "high", "choices")), late_dict(bounds), late_tuple(self.operators)
         return derive(partial(TableProgram, rows), *arguments, tuple(map(self.result, self._plan.results)))
 
     def _end_rows(self, node: PlanNode) -> int:

@@ -40,7 +40,7 @@ class TableProgram(NamedTuple):
     low: int
     high: int
     choices: Mapping[str, frozenset[str]]
-    device_tests: tuple[str, ...]
     bounds: Mapping[int, tuple[float, float]]
     operators: Sequence[PhysicalOperator]
     results: Sequence[str]
+    device_tests: tuple[str, ...] = ()

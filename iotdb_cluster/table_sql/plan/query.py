@@ -9,6 +9,7 @@ from typing import NamedTuple
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
 from iotdb_cluster.table_sql.expressions.times import Calendar
+from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import Type
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late
@@ -116,6 +117,7 @@ class QueryPlan:
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: Late[DirectPlan] | None = None
     program: Late[TableProgram] | None = None
+    program_tests: Sequence[Sql] = ()  # its conditions on tags and attributes
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
     lookups: dict[tuple[ScanPlan, bool], Lookup] = field(default_factory=dict)
     stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots
