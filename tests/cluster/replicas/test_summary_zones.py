@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.replicas import set_file_format
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.rpc.zones import zone_info
+from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
@@ -39,7 +40,7 @@ def test_an_unknown_zone_is_refused() -> None:
 
 
 @pytest.mark.slow
-def test_replicas_in_different_zones_agree() -> None:
+def test_replicas_in_different_zones_agree(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = [
         (START_MS + 900_000 * tick, f"m{meter}", float(tick * meter % 97)) for meter in range(30) for tick in range(672)
     ]
@@ -58,7 +59,10 @@ def test_replicas_in_different_zones_agree() -> None:
                     sums[getattr(datetime.fromtimestamp(time_ms // 1_000, zone), field)] += kwh
                 query = f"SELECT time_bucket({width}, time, '{name}'), sum(kwh) FROM m GROUP BY 1 ORDER BY 1"
                 assert [total for _, total in sql(query)] == list(sums.values())
-                (sources,) = (line for (line,) in sql(f"EXPLAIN ANALYZE {query}") if "Read by" in line)
+                with monkeypatch.context() as leader_reads:  # a small read may otherwise use the session's replica
+                    set_fast_path(leader_reads, works=False)
+                    assert [total for _, total in sql(f"{query} ")] == list(sums.values())
+                    (sources,) = (line for (line,) in sql(f"EXPLAIN ANALYZE {query}") if "Read by" in line)
                 assert ("rows" not in sources) == (node == trial.leader(group)), sources
 
         flushed_ms = trial.world.clock.wall_ms()
