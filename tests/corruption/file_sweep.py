@@ -11,7 +11,9 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import patch
 
+from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.world import World
@@ -135,10 +137,11 @@ def stopped_cluster(nodes: int, is_clean: bool = True) -> StoppedCluster:
                 rows[table].pop(value - 1, None)
             sql("FLUSH")
         cluster.simulation.run_until(10_000)  # the idle log is compacted up to the checkpoints
-        for value in (5, 6, 7, 8):
-            _write(cluster, rows, value)
-        assert cluster.read(VICTIM) == rows
-        return StoppedCluster({number: cluster.stop(number, is_clean) for number in cluster.numbers}, older, rows)
+        with patch.object(Checkpointer, "_due_groups", return_value=[]):  # these rows must stay unflushed
+            for value in (5, 6, 7, 8):
+                _write(cluster, rows, value)
+            assert cluster.read(VICTIM) == rows
+            return StoppedCluster({number: cluster.stop(number, is_clean) for number in cluster.numbers}, older, rows)
 
 
 def one_of_each_kind(losses: Iterable[FileLoss]) -> list[FileLoss]:

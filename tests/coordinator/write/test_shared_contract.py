@@ -309,7 +309,8 @@ def test_timestamp_collisions_in_a_batch_are_reported_to_the_right_request(trial
     assert send(trial, 1, "\n".join(f"parsed,id={device} v=0 1" for device in devices)) == []
     lines = [f"parsed,id={device} v=1 {2 if device in (4, 9, 11) else 1}" for device in devices]
     requests = (rejected_lines(sql, "\n".join(lines[first : first + 3])) for first in devices[::3])
+    trial.simulation.run_until(1_000)  # an idle node starts the first request alone, and combines those that wait
     with patch.object(LineConverter, "convert", autospec=True, side_effect=LineConverter.convert) as convert:
-        assert together(trial, *requests) == [[], [2], [], [1, 3]]
-    assert convert.call_count == 1
+        assert together(trial, rejected_lines(sql, "parsed,id=0 v=2 3000000"), *requests) == [[], [], [2], [], [1, 3]]
+    assert [len(call.args[1]) for call in convert.call_args_list] == [1, 12]
     assert sql("SELECT id FROM parsed WHERE v = 0 ORDER BY id") == [("11",), ("4",), ("9",)]
