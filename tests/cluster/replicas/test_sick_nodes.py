@@ -25,8 +25,9 @@ PAUSE_MS = 1_000
 class Observed(Trial):
     """A cluster in which the headers lead, with some databases in every data group."""
 
-    def __init__(self, seed: int, nodes: int = 3, **changes: Any) -> None:
-        timeouts = {"write_timeout_ms": TIMEOUT_MS, "read_timeout_ms": TIMEOUT_MS}
+    def __init__(self, seed: int, nodes: int = 3, timeout_ms: int = TIMEOUT_MS, **changes: Any) -> None:
+        self.timeout_ms = timeout_ms
+        timeouts = {"write_timeout_ms": timeout_ms, "read_timeout_ms": timeout_ms}
         super().__init__(seed, nodes, partition_interval_ms=10**9, **timeouts, **changes)
         self.count = 0
         self.latencies_ms(self.numbers, 1)
@@ -41,7 +42,7 @@ class Observed(Trial):
         end_ms = self.simulation.now_ms + duration_ms
 
         async def use(number: int) -> None:
-            writers = {database: self.client(number, TIMEOUT_MS) for database in DATABASES}
+            writers = {database: self.client(number, self.timeout_ms) for database in DATABASES}
             while self.simulation.now_ms < end_ms:
                 self.count += 1
                 time, began_ms = self.count, self.simulation.now_ms
@@ -58,7 +59,7 @@ class Observed(Trial):
         async def use_all() -> None:
             await asyncio.gather(*map(use, through))
 
-        self.run(use_all(), duration_ms + 2 * TIMEOUT_MS)
+        self.run(use_all(), duration_ms + 2 * self.timeout_ms)
         return latencies_ms
 
     def delay(self, round_trip_ms: float, is_affected: Callable[[int, int], bool]) -> None:
@@ -245,12 +246,13 @@ def test_a_fault_that_comes_and_goes_is_also_reported_between_its_episodes() -> 
 def test_a_cluster_that_is_slow_everywhere_works_and_keeps_its_leaders(
     nodes: int, round_trip_ms: float, sync_ms: float
 ) -> None:
-    with Observed(2, nodes) as trial:
+    # A failover waits for up to two election timeouts of four syncs each, and then for the votes and two entries.
+    with Observed(2, nodes, max(TIMEOUT_MS, int(24 * sync_ms))) as trial:
         terms = trial.terms()
         trial.simulation.network.round_trip_ms = round_trip_ms
         for number in trial.numbers if sync_ms else ():
             trial.simulation.set_pace(node_name(number), (0.7 * sync_ms, 1.3 * sync_ms))
-        trial.latencies_ms(trial.numbers, 15_000)
+        assert max(trial.latencies_ms(trial.numbers, 15_000)) < TIMEOUT_MS
         trial.simulation.run_until(5_000)
         assert trial.terms() == terms
         assert not trial.sick_labels(1)
