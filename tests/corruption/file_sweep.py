@@ -137,7 +137,7 @@ def stopped_cluster(nodes: int, is_clean: bool = True) -> StoppedCluster:
                 rows[table].pop(value - 1, None)
             sql("FLUSH")
         cluster.simulation.run_until(10_000)  # the idle log is compacted up to the checkpoints
-        with patch.object(Checkpointer, "_due_groups", return_value=[]):  # these rows must stay unflushed
+        with patch.object(Checkpointer, "run_once"):  # these rows must stay unflushed
             for value in (5, 6, 7, 8):
                 _write(cluster, rows, value)
             assert cluster.read(VICTIM) == rows
