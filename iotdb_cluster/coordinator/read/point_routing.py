@@ -37,9 +37,7 @@ from iotdb_cluster.query.requests import (
 from iotdb_cluster.runtime.world import Pool
 
 type Routes = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
-type Division = list[
-    tuple[OwnedShards, DeviceSubset]
-]  # each target of the transport, with the devices that it may hold
+type Division = list[tuple[OwnedShards, DeviceSubset]]  # each target, with the devices that it may hold
 
 ROUTED_INLINE_MAX = tunable(10_000, tests=(2,))  # up to this many devices are routed on the event loop
 PART_WEIGHT = 50  # the cost of routing a part, in devices
