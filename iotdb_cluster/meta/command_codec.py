@@ -25,7 +25,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.meta.commands import Bootstrap, BootstrapPlaced, Command, LeaveNode, LeaveNodes, StageTable
 from iotdb_cluster.meta.records import NodeAddress
-from iotdb_cluster.meta.saved_queries import without_unset_fields
+from iotdb_cluster.meta.table_encoding import without_unset_fields
 from iotdb_cluster.partition.domains import Domain
 
 COMMAND_VERSION = 1

@@ -65,6 +65,7 @@ class Features(NamedTuple):
     window_waits: bool  # an alert can have the property `wait`
     tracker_checks: bool  # one call checks the trackers of all alerts that have nothing to do
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
+    reference_tables: bool  # a table has a kind
 
 
 FEATURE_LEVELS: Final = {
@@ -99,6 +100,7 @@ FEATURE_LEVELS: Final = {
     "window_waits": 12,
     "tracker_checks": 12,
     "past_mutes": 12,
+    "reference_tables": 12,
 }
 
 

@@ -16,8 +16,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.derived_tables import NO_SOURCE
-from iotdb_cluster.meta.saved_queries import with_sources_moved, without_unset_fields
+from iotdb_cluster.meta.saved_queries import with_sources_moved
 from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.table_encoding import without_unset_fields
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.tables.catalog import Database, Table

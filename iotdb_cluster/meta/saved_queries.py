@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter
 from itertools import count
-from typing import Any
 
 from msgspec import structs
 
@@ -65,11 +64,3 @@ def with_sources_moved(view: Table, database: str, new_ids: Mapping[int, int], m
         for source in view.query.sources
     )
     return structs.replace(view, query=structs.replace(view.query, sources=tuple(sources)))
-
-
-def without_unset_fields(table_fields: Sequence[Any]) -> list[Any]:
-    """Return the encoded fields of a `Table` without the unset ones that level 7 lacks."""
-    *fields, query, earlier_labels = table_fields
-    if earlier_labels:
-        return list(table_fields)
-    return fields if query is None else [*fields, query]

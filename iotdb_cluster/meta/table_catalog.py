@@ -18,10 +18,11 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import alerts, derived_tables, saved_queries
+from iotdb_cluster.meta import alerts, derived_tables, reference_tables, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
+from iotdb_cluster.meta.table_encoding import FIELDS_OF_LEVEL_11, without_unset_fields
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,
@@ -35,6 +36,7 @@ from iotdb_cluster.tables.catalog import (
     LineSource,
     Table,
     TableColumn,
+    TableKind,
 )
 from iotdb_cluster.tables.column_quota import ColumnQuota
 from iotdb_cluster.tables.errors import (
@@ -156,7 +158,7 @@ class TableCatalog:
 
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
         """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
-        return self._ttl(table.database, ttl_ms, not table.is_base_table)
+        return self._ttl(table.database, ttl_ms, table.is_reference or not table.is_base_table)
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
@@ -295,12 +297,16 @@ class TableCatalog:
         columns = change.columns
         if len({column.name for column in columns}) < len(columns):
             raise semantic_error("the columns of a table must have different names")
-        if all(column.category is not Category.TIME for column in columns):
+        kind = TableKind.MEASURED
+        if change.is_reference:
+            reference_tables.check_no_ttl(change.table, change.ttl_ms)
+            kind, columns = reference_tables.kind_and_columns(columns)
+        elif all(column.category is not Category.TIME for column in columns):
             columns = (TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME), *columns)
         # The data of a view has the TTLs of the tree, so a view does not inherit its database's.
-        ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None)
+        ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None or change.is_reference is True)
         empty = Table(change.database, change.table, (), self._last_id + 1, ttl_ms, change.comment, change.view)
-        empty = structs.replace(empty, keeps_backslashes=keeps_backslashes)
+        empty = structs.replace(empty, keeps_backslashes=keeps_backslashes, kind=kind)
         table = self._store(with_columns(empty, columns))
         self._last_id = table.id
         return [] if old is None else [old], table
@@ -420,10 +426,10 @@ class TableCatalog:
             policies = {policy.database: policy for policy in (*current.policies, *dropped.policies)}
             self._databases[dropped.name] = structs.replace(dropped, policies=tuple(policies.values()))
 
-    def _ttl(self, database: str, ttl_ms: int | None, is_view: bool) -> int | None:
+    def _ttl(self, database: str, ttl_ms: int | None, inherits_none: bool) -> int | None:
         if ttl_ms != changes.DEFAULT_TTL:
             return ttl_ms
-        return None if is_view else self._databases[database].ttl_ms
+        return None if inherits_none else self._databases[database].ttl_ms
 
     def _change_table(self, change: changes.TableChange) -> tuple[list[Table], Table | None]:
         """Alter or drop a table or view. Return the definitions that were removed, and the new one if there is any."""
@@ -489,11 +495,15 @@ class TableCatalog:
                 # The id stays, and with it the rows. Senders of line protocol do not follow the table to its new name.
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
+                if table.is_reference:
+                    reference_tables.check_no_ttl(table.full_name, ttl_ms)
                 return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
                 # Concurrent writes may have added some of the columns, or used up the quota.
                 added = [new for new in columns if not (skips and new.name in table.by_name)]
-                return table if _exceeds_quota(table, change, added) else with_columns(table, added)
+                if _exceeds_quota(table, change, added):
+                    return table
+                return with_columns(*reference_tables.with_dates(table, added))
             case changes.SetComment(column=None, comment=comment):
                 _check_comment(comment)
                 return structs.replace(table, comment=comment)
@@ -580,6 +590,9 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
+            table[:] = without_unset_fields(table, FIELDS_OF_LEVEL_11)
+            if len(table) > FIELDS_OF_LEVEL_11:  # only a cluster at level 12 has it
+                continue
             if (derivation := table[-3]) is not None and not derivation["missed"]:  # level 6 does not have this field
                 del derivation["missed"]
             _trim(table, [[]])  # the earlier labels
@@ -640,6 +653,8 @@ def _check_column(table: Table, column: TableColumn) -> None:
     _check_comment(column.comment)
     if table.query is not None:  # its categories only describe its results
         return
+    if table.is_reference:
+        reference_tables.check_column(table, column)
     category = column.category
     required = {Category.FIELD: column.type, Category.TIME: ClientType.TIMESTAMP}.get(category, ClientType.STRING)
     if column.type is not required:
@@ -743,7 +758,7 @@ def _with_replaced_comments(table: Table, comments: Iterable[tuple[str, str | No
 
 def _with_changed_column(table: Table, change: changes.DropColumn | changes.RenameColumn | changes.SetComment) -> Table:
     old = table.by_name.get(change.column or "")
-    if old is None:
+    if old is None or old not in table.visible_columns:
         if isinstance(change, changes.SetComment) or not change.if_column_exists:
             raise unknown_column(change.column or "")
         return table

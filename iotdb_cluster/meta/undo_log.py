@@ -20,6 +20,7 @@ from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.screens import Screens
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.table_encoding import FIELDS_OF_LEVEL_11, without_unset_fields
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.undo_endings import Endings
 from iotdb_cluster.meta.undo_records import (
@@ -167,7 +168,13 @@ class UndoLog:
 
     def dump(self) -> dict[str, Any]:
         endings = {"endings": msgspec.to_builtins(self.endings)} if self.endings != Endings() else {}
-        return {"last": self.last_number, "records": msgspec.to_builtins(self.all()), **endings}
+        records = msgspec.to_builtins(self.all())
+        for record in records:
+            if tables := record["subject"].get("tables"):
+                record["subject"]["tables"] = [without_unset_fields(table, FIELDS_OF_LEVEL_11) for table in tables]
+            for merge in (merge for merge in record.get("merges", ()) if "source" in merge):
+                merge["source"] = without_unset_fields(merge["source"], FIELDS_OF_LEVEL_11)
+        return {"last": self.last_number, "records": records, **endings}
 
 
 class UndoableState(Protocol):

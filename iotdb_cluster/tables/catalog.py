@@ -19,6 +19,7 @@ INFORMATION_SCHEMA = "information_schema"
 KEPT_DATABASE = "system/mqtt"  # has the table of kept MQTT messages; no other database can have a slash in its name
 INTERNAL_SUFFIX = " (Last readings)"  # follows the name of a derived table; no statement can name a capital
 TIME_COLUMN = "time"
+HIDDEN_TIME = "$time"  # the TIME column of an undated reference table, which is 0 in every row
 UNNAMED_PREFIX = "\0"  # of the columns that a materialized view's query must not see, not even with COLUMNS
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
 WIDER_TYPES = {
@@ -35,6 +36,14 @@ class Category(IntEnum):
     FIELD = 1
     ATTRIBUTE = 2
     TIME = 3
+
+
+class TableKind(IntEnum):
+    """What the rows of a table are. Those of the two kinds of reference table never expire."""
+
+    MEASURED = 0  # also every view
+    UNDATED = 1  # one row per key
+    DATED = 2  # each field applies from its row until the key's next value
 
 
 class TableColumn(msgspec.Struct, frozen=True, array_like=True):
@@ -296,6 +305,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
     * `derivation` is set for a materialized view and for an alert, which are stored like tables.
     * `earlier_labels` are recorded from cluster level 10 on, oldest first.
+    * `kind` tells a reference table from others. Since level 12.
     """
 
     database: str
@@ -314,6 +324,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     derivation: Derivation | None = None
     query: SavedQuery | None = None
     earlier_labels: tuple[EarlierLabel, ...] = ()
+    kind: TableKind = TableKind.MEASURED
 
     @property
     def full_name(self) -> str:
@@ -336,6 +347,20 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     def is_internal(self) -> bool:
         """Whether it holds the last readings of a view's counters or an alert's events. Users never see it."""
         return self.name.endswith(INTERNAL_SUFFIX)
+
+    @property
+    def is_reference(self) -> bool:
+        return self.kind is not TableKind.MEASURED
+
+    @property
+    def is_dated(self) -> bool:
+        """Whether it is a reference table with a TIME column."""
+        return self.kind is TableKind.DATED
+
+    @property
+    def is_undated(self) -> bool:
+        """Whether it is a reference table with one row per key. Its `time` is hidden, and 0 in every row."""
+        return self.kind is TableKind.UNDATED
 
     @property
     def has_windows(self) -> bool:
@@ -384,6 +409,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     @property
     def is_widened(self) -> bool:
         return any(column.earlier_types for column in self.columns)
+
+    @cached_property
+    def visible_columns(self) -> tuple[TableColumn, ...]:
+        """The columns that listings show, and that `*` and an INSERT without a list stand for."""
+        return tuple(column for column in self.columns if not (self.is_undated and column is self.time))
 
     @cached_property
     def by_name(self) -> dict[str, TableColumn]:

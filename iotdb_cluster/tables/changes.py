@@ -45,7 +45,10 @@ class DropDatabase(CatalogChange, frozen=True):
 
 
 class CreateTable(CatalogChange, frozen=True):
-    """Create a table, or a view if `view` is set. Only a view can `replace` another view."""
+    """Create a table, or a view if `view` is set. Only a view can `replace` another view.
+
+    If it `is_reference` (since level 12), a TIME column among the `columns` makes it dated.
+    """
 
     table: str
     columns: tuple[TableColumn, ...]
@@ -54,6 +57,7 @@ class CreateTable(CatalogChange, frozen=True):
     view: TreeSource | None = None
     if_not_exists: bool = False
     replace: bool = False
+    is_reference: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class TableChange(CatalogChange, frozen=True, kw_only=True):

@@ -67,6 +67,8 @@ def table_type(table: Table) -> str:
         return "VIEW"
     if table.derivation is not None:
         return table.noun.upper()
+    if table.is_reference:
+        return "REFERENCE TABLE"
     return "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
 
 
@@ -77,7 +79,7 @@ def table_row(table: Table) -> Row:
 def column_rows(table: Table) -> list[Row]:
     return [
         (table.database, table.name, column.name, column.type.name, column.category.name, STATUS, column.comment)
-        for column in table.columns
+        for column in table.visible_columns
     ]
 
 
@@ -124,9 +126,11 @@ def definition(table: Table) -> str:
         f"{quote_name(column.name)} {column.type.name} {column.category.name}"
         + ("" if column.source in (None, column.name) else f" FROM {display_path(column.source or '')}")
         + _comment(column.comment)
-        for column in table.columns
+        for column in table.visible_columns
     )
     head = f"{quote_name(table.name)} ({columns}){_comment(table.comment)}"
+    if table.is_reference:
+        return f"CREATE REFERENCE TABLE {head}"
     if table.view is None:
         return f"CREATE TABLE {head} {ttl_clause(table.ttl_ms)}"
     restrict = " RESTRICT" if table.view.restrict else ""

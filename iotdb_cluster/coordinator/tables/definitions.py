@@ -228,6 +228,12 @@ async def change_catalog(
 
     For `starts`, see `commands.ChangeTables`. A drop is final unless it belongs to `undo`.
     """
+    if (
+        isinstance(change, changes.CreateTable)
+        and change.is_reference
+        and not node.meta.state.features.reference_tables
+    ):
+        raise semantic_error("reference tables need this release on all nodes: finish the upgrade first")
     if isinstance(change, changes.DefineView | changes.DefineDerivedTable):
         await check_new_view(node.meta.state, change)
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)

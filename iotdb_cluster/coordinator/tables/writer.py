@@ -166,6 +166,8 @@ class TableWriter:
         self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, user: str, deadline: Deadline
     ) -> list[WriteFailure]:
         """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
+        if plan.table.is_undated:
+            rows = replace(rows, times=np.zeros(len(rows.times), np.int64), remainders=None)
         if plan.follows_rename:
             cost = len(rows.times) / INLINE_FORMATTED_CELLS_MAX
             columns = await run_by_cost(self._node.world.workers, cost, with_label_texts, rows, plan.declared)

@@ -21,18 +21,20 @@ class TableFields(IndexedFields):
         self.columns = {column_name(number): column for number, column in enumerate(table.columns, first)}
         self.tags = tuple(name for name, column in self.columns.items() if column.category is Category.TAG)
         self.times = tuple(name for name, column in self.columns.items() if column.category is Category.TIME)
+        hidden_time = self.times[0] if table.is_undated else None  # only the queries of corrections name it
         fields = (
             RelationField(
                 column.name,
                 column_value(name, column.type),
                 qualifier,
-                hidden=column.name.startswith(UNNAMED_PREFIX),
+                hidden=column.name.startswith(UNNAMED_PREFIX) or name == hidden_time,
+                is_system=name == hidden_time,
                 is_time=column.category is Category.TIME,
                 stored=column,
             )
             for name, column in self.columns.items()
         )
-        super().__init__(field for field in fields if not (is_aliased and field.hidden))
+        super().__init__(field for field in fields if not (is_aliased and field.hidden and not field.is_system))
 
 
 # An entry keeps its table, so that the id cannot be reused.

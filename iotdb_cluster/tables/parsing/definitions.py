@@ -179,6 +179,17 @@ class DefinitionRules:
     ) -> Define:
         return Define(changes.CreateTable(*table, (), _table_ttl(properties), comment, None, if_not_exists), columns)
 
+    def create_reference_table(
+        self,
+        if_not_exists: bool,
+        table: ObjectName,
+        columns: tuple[ColumnSpec, ...],
+        comment: str | None,
+        properties: Properties,
+    ) -> Define:
+        ttl_ms = _table_ttl(properties)
+        return Define(changes.CreateTable(*table, (), ttl_ms, comment, None, if_not_exists, is_reference=True), columns)
+
     def create_view(
         self,
         replace: bool,

@@ -129,15 +129,20 @@ def cell_of(value: Any, kind: ClientType) -> Cell:
 def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableColumn]:
     """Return the columns that an INSERT names, or all if it has no list. Raises CallerError."""
     if names is None:
-        return list(table.columns)
+        return list(table.visible_columns)
     columns: dict[str, TableColumn] = {}
     for name in names:
-        if (column := written_column(table, name)) is None:
+        if (column := written_column(table, name)) is None or column not in table.visible_columns:
             raise unknown_column(name.lower())
         if column.name in columns:
             raise semantic_error(f"the column '{column.name}' is named twice in the INSERT")
         columns[column.name] = column
     return list(columns.values())
+
+
+def default_time(table: Table, now: int) -> int:
+    """Return the time of the rows of a statement that gives none."""
+    return 0 if table.is_undated else now
 
 
 def misplaced_names_warning(
@@ -232,7 +237,7 @@ def literal_rows(
     for number, row in enumerate(rows, 1):
         if len(row) != len(columns):
             raise semantic_error(f"row {number} has {len(row)} values for {len(columns)} columns")
-    if table.time not in columns and len(rows) > 1:
+    if table.time not in columns and len(rows) > 1 and not table.is_reference:
         raise semantic_error(f"an INSERT of several rows must have the column '{table.time.name}'")
     remainders = None
     if table.time in columns:
@@ -245,7 +250,7 @@ def literal_rows(
         _check_computed_times(columns, rows)
         check_computed_size(sum(len(evaluated[cell][1]) for row in rows for cell in row if cell in evaluated))
         rows = [[evaluated.get(cell, cell) for cell in row] for row in rows]
-    times: list[Any] = [context.now]
+    times: list[Any] = [default_time(table, context.now)] * len(rows)
     converted: dict[TableColumn, list[Any]] = {}
     incomplete, dropped, error = set[int](), set[int](), None
     for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
