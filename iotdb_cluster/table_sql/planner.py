@@ -12,6 +12,7 @@ from iotdb_cluster.table_sql.bind.hidden_rows import guard_hidden_rows
 from iotdb_cluster.table_sql.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.bind.warnings.counter_ranges import check_counter_ranges
+from iotdb_cluster.table_sql.bind.warnings.dated_tables import check_dated_joins
 from iotdb_cluster.table_sql.bind.warnings.readings import check_readings
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
@@ -98,6 +99,7 @@ def late_translation(
     try:
         query = bind_query(workspace, parse(workspace.statement), lookup)
         check_readings(workspace, query.plan)
+        check_dated_joins(workspace, query.plan)
         plan, labels, tables = query if extension is None else extension(workspace, query)
         guard_hidden_rows(workspace, plan)
         check_counter_ranges(workspace, plan)

@@ -33,7 +33,7 @@ from iotdb_cluster.table_sql.optimize.rules import RULES
 from iotdb_cluster.table_sql.postgres.dialect import POSTGRES_DIALECT
 from iotdb_cluster.table_sql.views.saved_queries import plan_view
 from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, from_arrow
-from iotdb_cluster.tables.catalog import Category, SavedQuery, Table, TableColumn
+from iotdb_cluster.tables.catalog import Category, SavedQuery, Table, TableColumn, TableKind
 from iotdb_cluster.tables.changes import DefineView
 from iotdb_cluster.tables.errors import unknown_table
 from iotdb_cluster.tables.saved_queries import expand_view
@@ -113,6 +113,12 @@ class MemoryTables:
         self.tables[name] = Table("db", name, tuple(columns))
         names = [column.name for column in columns]
         self.rows[name] = [row if isinstance(row, dict) else dict(zip(names, row, strict=True)) for row in rows]
+        return self
+
+    def create_dated(self, name, definition, rows=()):
+        """Like `create`, for a dated reference table."""
+        self.create(name, definition, rows)
+        self.tables[name] = structs.replace(self.tables[name], kind=TableKind.DATED)
         return self
 
     def create_view(self, name, query, *, zone="UTC", precision="ms"):

@@ -174,6 +174,7 @@ def db():
         for step in range(TIMES)
     ]
     tables = MemoryTables().create("readings", "site STRING TAG, meter STRING TAG, kw DOUBLE", readings)
+    tables.create_dated("prices", "meter STRING TAG, price DOUBLE", [(20, "m1", 0.5), (90, "m1", 0.25)])
     return tables.create("alarms", "meter STRING TAG, code INT32", [(50, "m1", 1), (75, "m4", 2), (60, "gone", 3)])
 
 
@@ -244,6 +245,7 @@ GAINS = {
     "drop_unused_columns": lambda query: all(len(scan.columns) == 1 for scan in query.scans),
     "unroll_calendar_windows": searches_clock_changes,
     "join_lookups": lambda query: "ASOF" in query.sql,
+    "hash_versions": lambda query: "ASOF" not in query.sql,
     "tally_similar_rows": lambda query: query.scans[0].form.tally is not None,
     "unroll_zone_offsets": searches_clock_changes,
     "run_by_devices": lambda query: query.staged is not None,

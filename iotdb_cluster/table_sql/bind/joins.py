@@ -26,7 +26,8 @@ from iotdb_cluster.table_sql.expressions.types import AS_DURATION, AS_TIME, INTE
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value
 from iotdb_cluster.table_sql.parse.parser import allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Comparison, Filter, Join, JoinKind, PlanNode
+from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Comparison, Filter, Join, JoinKind, PlanNode, TableRead
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.errors import semantic_error, unknown_column
 
 
@@ -132,7 +133,7 @@ def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compi
     nearest = [pair for pair in pairs if pair.symbol != "="]
     if len(nearest) != 1 or nearest[0].left.type not in (*AS_TIME, MICRO_TIMESTAMP):
         raise semantic_error("ASOF JOIN needs exactly one comparison of two times with <, <=, > or >=")
-    joined = AsofJoin(left.node, right.node, kind, pairs)
+    joined = AsofJoin(left.node, right.node, kind, pairs, versions=_dated_scan(right.node))
     if not node.args.get("tolerance"):
         return joined
     tolerance = compiler.value(node.args["tolerance"])
@@ -147,6 +148,10 @@ def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compi
         micros = micros_of(tolerance, calendar)
         tolerance = micros if nearest[0].left.type is MICRO_TIMESTAMP else duration_from(micros, calendar)
     return Filter(joined, [Condition(Sql("(abs({} - {}) <= {})", nearest[0].left, nearest[0].right, tolerance))])
+
+
+def _dated_scan(node: PlanNode) -> ScanPlan | None:
+    return node.scan if isinstance(node, TableRead) and node.scan.has_versions else None
 
 
 def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: SqlCompiler) -> Comparison:

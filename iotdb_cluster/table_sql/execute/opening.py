@@ -14,6 +14,7 @@ import pyarrow as pa
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.time_units import SECOND_US
 from iotdb_cluster.query.requests import Concurrent, Steps
+from iotdb_cluster.table_sql.execute import versions
 from iotdb_cluster.table_sql.execute.engine import EngineConnection
 from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeclinedScansError, OpenInput, Reads, SparseWindowsError
@@ -58,6 +59,7 @@ class InputOpener:
         try:
             while names := self._next_scans():
                 yield from self._read(names)
+            versions.check_versions(self._inputs)
         except DeclinedScansError, SparseWindowsError, UnknownBoundError:
             for opened in self._inputs.values():
                 opened.discard()
@@ -87,6 +89,7 @@ class InputOpener:
         if probe.lookup is not None and (isinstance(form, NearestRows) or plan.events is not None):
             return False
         inputs = {name: self._inputs[name] for name in sorted(probe.inputs)}
+        versions.check_versions(inputs)
         footprint = Footprint(self.query, inputs)
         sources = {name: opened.as_input(None) for name, opened in inputs.items()}
         result = self.connection.try_table(self.query.probes[probe], sources)
@@ -132,6 +135,8 @@ class InputOpener:
 
     def _bytes_of(self, plan: ScanPlan) -> float:
         """Return how much of a scan to read ahead."""
+        if plan.expects_few_versions:
+            return self.bytes_max * versions.READ_AHEAD_FACTOR
         is_probed = any(plan.name in probe.inputs for probe in self._probes)
         return self.bytes_max * (LATEST_READ_AHEAD_FACTOR if is_probed and isinstance(plan.form, LatestValues) else 1)
 

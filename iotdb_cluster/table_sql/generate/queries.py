@@ -14,6 +14,7 @@ from iotdb_cluster.table_sql.expressions.types import INSTANTS, NUMERIC
 from iotdb_cluster.table_sql.expressions.values import SQL_CHARS_MAX, SqlValue, comparison_key
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict
 from iotdb_cluster.table_sql.generate.expressions import ExpressionWriter
+from iotdb_cluster.table_sql.generate.versions import filled_versions, hashed_versions
 from iotdb_cluster.table_sql.plan.nodes import (
     Aggregate,
     AggregateStep,
@@ -40,7 +41,6 @@ from iotdb_cluster.table_sql.plan.nodes import (
 from iotdb_cluster.table_sql.plan.query import PROBED, PROBED_END, PROBED_VALUES_MAX, Probe, QueryPlan, Stage
 from iotdb_cluster.table_sql.plan.scans import Reduction
 from iotdb_cluster.table_sql.plan.subqueries import Subquery
-from iotdb_cluster.tables.catalog import Category
 
 BULK_CHARS_PER_CODE_CHAR = 12  # this much data needs as much memory as one character of an expression
 
@@ -78,14 +78,14 @@ def staged_sql(plan: QueryPlan) -> Late[StagedSql] | None:
     stages = {}
     for root, stage in plan.stages.items():
         select = f"SELECT {', '.join(stage.columns) or 'true'} FROM "
-        writers = _Writer(), _Writer(in_memory=True)
+        writers = _Writer(plan), _Writer(plan, in_memory=True)
         stages[stage] = derive(StageSql, *(writer.finish(select + writer.relation(root)) for writer in writers))
     return derive(StagedSql, query_sql(plan, plan.stages).text, late_dict(stages)) if stages else None
 
 
 def query_sql(plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None) -> QuerySql:
     """Return the SQL of a plan, which reads each scan and stage by its name. Raises CallerError if it is too long."""
-    writer = _Writer(stages)
+    writer = _Writer(plan, stages)
     sql = writer.relation(plan.root)
     if plan.converts_results:
         sql = f"(SELECT {writer.expression(joined(plan.results))} FROM {sql})"
@@ -94,7 +94,7 @@ def query_sql(plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None) -
 
 
 def probe_sql(plan: QueryPlan, probe: Probe) -> Late[str]:
-    writer = _Writer()
+    writer = _Writer(plan)
     return writer.finish(_probe_query(probe, writer.relation(plan.probes[probe])))
 
 
@@ -124,8 +124,11 @@ def _probe_query(probe: Probe, values: str) -> str:
 class _Writer(ExpressionWriter):
     """Writes the SQL of nodes. The method for each kind of node returns a relation that can follow FROM."""
 
-    def __init__(self, stages: Mapping[PlanNode, Stage] | None = None, *, in_memory: bool = False) -> None:
+    def __init__(
+        self, plan: QueryPlan, stages: Mapping[PlanNode, Stage] | None = None, *, in_memory: bool = False
+    ) -> None:
         super().__init__(defers=True)
+        self._plan = plan
         self._stages = stages or {}
         self._in_memory = in_memory
         self._renamings: Sequence[Mapping[Sql, Sql]] = ()  # of the subqueries that enclose the current node
@@ -280,6 +283,10 @@ class _Writer(ExpressionWriter):
         left, right = self.relation(node.left), self.relation(node.right)
         join = f"{node.kind.value} JOIN"
         pairs = [(self.expression(a.sql), symbol, self.expression(b.sql)) for a, symbol, b, _ in node.comparisons]
+        if node.versions is not None:
+            right = filled_versions(right, node.versions, self._plan.used_columns())
+            if node.is_hashed:
+                return f"({left} {join} {hashed_versions(right, node.versions, pairs)})"
         if not node.returns_ties or _has_unique_matches(node):
             lookup = f"ASOF {join} {right} ON {' AND '.join(map(' '.join, pairs))}"
             if not node.keeps_order:
@@ -369,9 +376,8 @@ def _distinct_clause(values: Sequence[SqlValue]) -> Sql:
 
 def _has_unique_matches(node: AsofJoin) -> bool:
     """Return whether the right side is a table, and is compared by all its tags and its time."""
-    if not isinstance(node.right, TableRead) or not node.right.scan.is_stored:
+    if not isinstance(node.right, TableRead) or not (node.right.scan.is_stored or node.versions):
         return False
     scan = node.right.scan
-    tags = {name for name, column in scan.columns.items() if column.category is Category.TAG}
     is_by_time = all(each.symbol == "=" or scan.is_time(each.right.name) for each in node.comparisons)
-    return is_by_time and tags <= {each.right.name for each in node.comparisons}
+    return is_by_time and set(scan.tags) <= {each.right.name for each in node.comparisons}

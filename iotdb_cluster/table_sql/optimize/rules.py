@@ -3,7 +3,8 @@
 A rule changes a plan in place and must preserve its result. Every subset of the rules gives a valid plan.
 
 Each rule's docstring ends with a query that it improves, which tests/table_sql/test_rules.py runs. The queries read a
-large table `readings (site TAG, meter TAG, kw DOUBLE)` and a small one, `alarms (meter TAG, code INT32)`.
+large table `readings (site TAG, meter TAG, kw DOUBLE)` and a small one, `alarms (meter TAG, code INT32)`. The
+table `prices (meter TAG, price DOUBLE)` is a dated reference table.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from iotdb_cluster.table_sql.optimize.conditions import (
     share_join_keys,
     simplify_outer_joins,
 )
+from iotdb_cluster.table_sql.optimize.dated_joins import hash_versions
 from iotdb_cluster.table_sql.optimize.direct_reads import bypass_engine, filter_without_engine
 from iotdb_cluster.table_sql.optimize.distinct import push_distinct
 from iotdb_cluster.table_sql.optimize.existence import decide_existence_by_end_rows
@@ -63,6 +65,7 @@ RULES: tuple[Rule, ...] = (
     push_limits,
     join_lookups,
     read_nearest_pairs,
+    hash_versions,
     # How the plan runs. Probes keep parts of the tree, which no later rule may replace.
     probe_small_sides,
     push_neighbors,  # removes windows, which have kept conditions and probes from the scan

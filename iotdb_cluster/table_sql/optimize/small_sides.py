@@ -174,7 +174,9 @@ def _asof_comparisons(node: AsofJoin) -> Iterator[_Comparison]:
         each.symbol != "=" or scan.is_label(each.right.name) for each in node.comparisons
     )
     for left, symbol, right, column in node.comparisons:
-        is_asof = symbol != "=" and by_device
+        if node.versions is not None and node.versions.is_time(column or right.name) and symbol[0] != ">":
+            continue  # the earlier rows fill the nulls of the matching one
+        is_asof = symbol != "=" and by_device and node.versions is None
         yield _Comparison(node.right, column or right.name, MIRRORED[symbol], left, (node.left,), is_asof=is_asof)
 
 

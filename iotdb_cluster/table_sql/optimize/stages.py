@@ -93,7 +93,9 @@ def _is_divisible(form: ScanForm) -> bool:
 
 
 def _sorts(node: PlanNode) -> bool:
-    return isinstance(node, AsofJoin | Window) or (isinstance(node, Aggregate) and bool(node.windows))
+    if isinstance(node, AsofJoin):
+        return not node.is_hashed
+    return isinstance(node, Window) or (isinstance(node, Aggregate) and bool(node.windows))
 
 
 def _ignores_order(call: SqlAggregate) -> bool:

@@ -366,18 +366,26 @@ class AsofJoin(BinaryNode):
     """Pairs each left row with the right rows of the nearest time: all if it `returns_ties`, and otherwise any one.
 
     Exactly one of `comparisons` is not an equality. Without ties, it can also keep the order of the left rows.
+    If the query names a dated table as the right side, `versions` is its scan. Each null field of that then has the
+    value from the earlier rows of its key, and NaN is null, so a rule must not leave out those rows.
     """
 
     kind: JoinKind
     comparisons: Sequence[Comparison]
     returns_ties: bool = True
     keeps_order: bool = False
+    versions: ScanPlan | None = None
+
+    @property
+    def is_hashed(self) -> bool:
+        return self.versions is not None and self.versions.expects_few_versions
 
     def expressions(self) -> Iterable[Sql]:
-        return (side.sql for each in self.comparisons for side in (each.left, each.right))
+        keys = () if self.versions is None else (*self.versions.tags, self.versions.time)
+        return *(side.sql for each in self.comparisons for side in (each.left, each.right)), *map(ColumnRef, keys)
 
     def operations(self) -> Sequence[str]:
-        return ("asof join",)
+        return ("asof join by hash" if self.is_hashed else "asof join",)
 
 
 @dataclass(eq=False, slots=True)

@@ -283,6 +283,7 @@ class ScanPlan:
     patterns: dict[str, Late[TextPatterns]] = field(default_factory=dict)
     batch_labels: frozenset[str] = frozenset()  # by which a stage may divide the devices, even if nothing reads them
     required_labels: Sequence[str] = ()  # the scan is declined if any is null for one of its devices
+    expects_few_versions: bool = False  # of each key of a dated table; otherwise the scan is declined
     fragment: Fragment | None = None  # generated last, from `form` and `filters`; no rule sets it
 
     @property
@@ -294,6 +295,11 @@ class ScanPlan:
     def is_stored(self) -> bool:
         """Whether the rows are those that the data groups store, so that rules may push work into the scan."""
         return not isinstance(self.form, SystemRows | HeldSpans)
+
+    @property
+    def has_versions(self) -> bool:
+        """Whether the rows are those of a dated reference table."""
+        return self.table.is_dated and not isinstance(self.form, HeldSpans)
 
     @property
     def limit(self) -> TimeLimit | None:
@@ -313,6 +319,16 @@ class ScanPlan:
     def time(self) -> str:
         """The name of the time column in the plan."""
         return next(name for name, column in self.columns.items() if column.category is Category.TIME)
+
+    @property
+    def tags(self) -> list[str]:
+        """The names of the tags in the plan."""
+        return [name for name, column in self.columns.items() if column.category is Category.TAG]
+
+    @property
+    def fields(self) -> list[str]:
+        """The names of the fields in the plan."""
+        return [name for name, column in self.columns.items() if column.category is Category.FIELD]
 
     def category_of(self, name: str) -> Category | None:
         """Return the category of one of the scan's columns, and None for any other name."""
