@@ -7,6 +7,7 @@ replicated state, so a change and its record are applied atomically.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import product
 from typing import Any, ClassVar, assert_never
 
 import msgspec
@@ -80,6 +81,9 @@ class ChangeTracker(msgspec.Struct):
     `claim` is the node, start number and sequence of the last claim's request id. Changes since then are pending, and
     earlier ones are claimed. The times in `pending` and `claimed` apply to all devices. The two lists of devices have
     those whose attributes have changed.
+
+    Each further source has a tracker of its own in `joined`, which is claimed and released with this one. Since cluster
+    level 12.
     """
 
     source: TrackedSource
@@ -89,6 +93,21 @@ class ChangeTracker(msgspec.Struct):
     pending_devices: tuple[str, ...] = ()
     claimed_devices: tuple[str, ...] = ()
     detail: TrackerDetail | msgspec.UnsetType = msgspec.UNSET
+    joined: list[ChangeTracker] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def joined_sources(self) -> tuple[TrackedSource, ...]:
+        return tuple(tracker.source for tracker in self.joined or ())
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether any change of its own source is pending or claimed."""
+        by_device = self.detail and (self.detail.pending or self.detail.claimed)
+        return bool(self.pending or self.claimed or self.pending_devices or self.claimed_devices or by_device)
+
+    @property
+    def has_joined_changes(self) -> bool:
+        return any(tracker.has_changes for tracker in self.joined or ())
 
     def summary(self) -> ChangeTracker:
         """Return a copy in which all changes apply to all devices. Of the detail, it has only the pending inserts."""
@@ -96,17 +115,18 @@ class ChangeTracker(msgspec.Struct):
         pending = unite([self.pending, *(change.times for change in detail.pending)])
         claimed = unite([self.claimed, *(change.times for change in detail.claimed)])
         inserts = self.detail and TrackerDetail(detail.step, pending_inserts=detail.pending_inserts)
-        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=inserts)
+        joined = self.joined and [tracker.summary() for tracker in self.joined]
+        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=inserts, joined=joined)
 
     def has_changes_within(self, low: int, high: int) -> bool:
         """Return whether a summary has any pending change, or a claimed one in a time range."""
-        has_devices = self.pending_devices or self.claimed_devices
-        return bool(self.pending or has_devices or intersect([self.claimed, ((low, high),)]))
+        has_others = self.pending_devices or self.claimed_devices or self.has_joined_changes
+        return bool(self.pending or has_others or intersect([self.claimed, ((low, high),)]))
 
     def has_changed_since(self, claim: tuple[int, int, int]) -> bool:
         """Return whether a claim has been replaced, or any change is pending."""
         return self.claim != claim or bool(
-            self.pending or self.pending_devices or (self.detail and self.detail.pending)
+            self.pending or self.pending_devices or (self.detail and self.detail.pending) or self.has_joined_changes
         )
 
     def insert_times(self) -> Intervals:
@@ -177,6 +197,60 @@ class ChangeTracker(msgspec.Struct):
         node, start, sequence = self.claim
         return (request.node, request.start) == (node, start) and request.sequence > sequence
 
+    def claim_pending(self, request: RequestId, step: int) -> ChangeTracker:
+        """Claim the pending changes. Return a copy whose `pending_inserts` are those that were just claimed."""
+        if step:
+            self.detail = self.detail or TrackerDetail(step)
+            self.detail.step = step
+        self.claimed = merge_ranges(self.claimed, self.pending)
+        inserts = self.insert_times()
+        if detail := self.detail:
+            for change in detail.pending:
+                self.claimed = add_change(detail.claimed, self.claimed, change.times, change.selectors)
+            detail.replaced = self.claim
+            detail.new_common, detail.new = self.pending, detail.pending
+            detail.claimed_removals = merge_ranges(detail.claimed_removals, detail.pending_removals)
+            detail.pending = []
+            detail.pending_removals = detail.pending_inserts = ()
+        self.claim = request.node, request.start, request.sequence
+        self.claimed_devices = tuple(sorted({*self.claimed_devices, *self.pending_devices}))
+        self.pending, self.pending_devices = (), ()
+        joined = self.joined and [tracker.claim_pending(request, step) for tracker in self.joined]
+        return msgspec.structs.replace(
+            self, detail=detail and msgspec.structs.replace(detail, pending_inserts=inserts), joined=joined
+        )
+
+    def release(self, body: ReleaseChanges) -> None:
+        self.claimed = merge_ranges(subtract(unite([self.claimed, body.device_ranges]), body.refreshed))
+        self.claimed_devices = ()
+        if detail := self.detail:
+            detail.claimed = without_times(detail.claimed, body.refreshed)
+            detail.new_common, detail.new = (), []
+            derived = (times for times, _ in body.device_changes)
+            detail.claimed_removals = merge_ranges(subtract(detail.claimed_removals, body.refreshed), *derived)
+            for times, selectors in body.device_changes:
+                self.claimed = add_change(detail.claimed, self.claimed, times, selectors)
+        for tracker in self.joined or ():  # what their changes make stale has just joined this claim
+            tracker.release(ReleaseChanges(body.claim, ALL_TIME, ()))
+
+    def absorb(self, other: ChangeTracker) -> None:
+        """Add the changes of another data group's tracker."""
+        inserts = merge_ranges(self.insert_times(), other.insert_times())
+        self.add_ranges(other.pending)
+        self.claimed = merge_ranges(self.claimed, other.claimed)
+        self.add_devices(other.pending_devices + other.claimed_devices)
+        if other.detail:
+            self.detail = self.detail or TrackerDetail(other.detail.step)
+            self.add_removals(unite([other.detail.pending_removals, other.detail.claimed_removals]))
+            for change in other.detail.pending + other.detail.claimed:
+                self.add_selected(change.times, change.selectors)
+        if self.detail:
+            self.detail.pending_inserts = inserts
+        for tracker, imported in product(self.joined or (), other.joined or ()):
+            if tracker.source == imported.source:  # a release would drop claimed changes that its holder has not seen
+                pending = merge_ranges(imported.pending, imported.claimed)
+                tracker.absorb(msgspec.structs.replace(imported, pending=pending, claimed=()))
+
 
 class ClaimChanges(EntryBody[ChangeTracker], frozen=True, omit_defaults=True):
     """A log entry that begins a refresh: it creates the tracker if necessary, and claims its pending changes."""
@@ -186,6 +260,7 @@ class ClaimChanges(EntryBody[ChangeTracker], frozen=True, omit_defaults=True):
     needs_request: ClassVar = True
     source: TrackedSource
     step: Count = 0  # since cluster level 10: unless it is 0, the tracker gets a `TrackerDetail`
+    joined: tuple[TrackedSource, ...] = ()  # since cluster level 12
 
 
 class ReleaseChanges(EntryBody[None], frozen=True, omit_defaults=True):
@@ -193,6 +268,7 @@ class ReleaseChanges(EntryBody[None], frozen=True, omit_defaults=True):
 
     The claimed devices are replaced by `device_ranges`, the times of their rows and of the counter readings that
     follow a change. Since cluster level 10, `device_changes` has such times with the selectors of their devices.
+    These must include what the claimed changes of joined sources make stale, because all of those are removed.
     """
 
     kind: ClassVar = EntryKind.RELEASE_CHANGES
@@ -221,6 +297,9 @@ class ChangeTrackers:
         for view, tracker in self.by_view.items():
             for database_id in (view, *tracker.source.databases):
                 self.watching.setdefault(database_id, []).append((view, tracker))
+            for joined in tracker.joined or ():
+                for database_id in joined.source.databases:
+                    self.watching.setdefault(database_id, []).append((view, joined))
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
@@ -232,56 +311,37 @@ class ChangeTrackers:
 
     # --- refreshes ----------------------------------------------------------------------------------------------------
 
-    def claim(
-        self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int], step: int = 0
-    ) -> ChangeTracker:
+    def claim(self, view: int, body: ClaimChanges, request: RequestId, stored: Iterable[int]) -> ChangeTracker:
         """Claim a view's pending changes. `stored` are the ids of the databases that have data in this group.
 
         Returns the tracker, but with the inserts that were just claimed as its `pending_inserts`.
         """
         tracker = self.by_view.get(view)
-        if tracker is None or tracker.source != source:
-            tracker = self._start(view, source, stored)
-        if step:
-            tracker.detail = tracker.detail or TrackerDetail(step)
-            tracker.detail.step = step
-        tracker.claimed = merge_ranges(tracker.claimed, tracker.pending)
-        inserts = tracker.insert_times()
-        if detail := tracker.detail:
-            for change in detail.pending:
-                tracker.claimed = add_change(detail.claimed, tracker.claimed, change.times, change.selectors)
-            detail.replaced = tracker.claim
-            detail.new_common, detail.new = tracker.pending, detail.pending
-            detail.claimed_removals = merge_ranges(detail.claimed_removals, detail.pending_removals)
-            detail.pending = []
-            detail.pending_removals = detail.pending_inserts = ()
-        tracker.claim = request.node, request.start, request.sequence
-        tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
-        tracker.pending, tracker.pending_devices = (), ()
-        return msgspec.structs.replace(
-            tracker, detail=detail and msgspec.structs.replace(detail, pending_inserts=inserts)
-        )
+        if tracker is None or (tracker.source, tracker.joined_sources) != (body.source, body.joined):
+            tracker = self._start(view, body.source, body.joined, set(stored))
+        return tracker.claim_pending(request, body.step)
 
-    def _start(self, view: int, source: TrackedSource, stored: Iterable[int]) -> ChangeTracker:
+    def _start(
+        self, view: int, source: TrackedSource, joined: Sequence[TrackedSource], stored: Collection[int]
+    ) -> ChangeTracker:
+        """Let a view's tracker follow these sources. All times count as changed in those that are new to it."""
+        old = self.by_view.get(view)
         tracker = self.by_view.setdefault(view, ChangeTracker(source))
-        tracker.source = source
-        if not {view, *source.databases}.isdisjoint(stored):
+        if (old is None or old.source != source) and not {view, *source.databases}.isdisjoint(stored):
             tracker.claimed = ALL_TIME
+        tracker.source = source
+        kept = {item.source: item for item in tracker.joined or ()}
+        tracker.joined = [
+            kept.get(item) or ChangeTracker(item, claimed=() if set(item.databases).isdisjoint(stored) else ALL_TIME)
+            for item in joined
+        ] or msgspec.UNSET
         self._reindex()
         return tracker
 
     def release(self, view: int, body: ReleaseChanges) -> None:
         tracker = self.by_view.get(view)
         if tracker is not None and tracker.claim == body.claim:
-            tracker.claimed = merge_ranges(subtract(unite([tracker.claimed, body.device_ranges]), body.refreshed))
-            tracker.claimed_devices = ()
-            if detail := tracker.detail:
-                detail.claimed = without_times(detail.claimed, body.refreshed)
-                detail.new_common, detail.new = (), []
-                derived = (times for times, _ in body.device_changes)
-                detail.claimed_removals = merge_ranges(subtract(detail.claimed_removals, body.refreshed), *derived)
-                for times, selectors in body.device_changes:
-                    tracker.claimed = add_change(detail.claimed, tracker.claimed, times, selectors)
+            tracker.release(body)
 
     # --- links --------------------------------------------------------------------------------------------------------
 
@@ -306,21 +366,11 @@ class ChangeTrackers:
         self.links.adopt(imported.links, arriving, stored)
         self._reindex()
         for view, other in imported.by_view.items():
-            tracker = self.by_view.get(view) or self._start(view, other.source, stored)
-            inserts = merge_ranges(tracker.insert_times(), other.insert_times())
-            tracker.add_ranges(other.pending)
-            tracker.claimed = merge_ranges(tracker.claimed, other.claimed)
-            tracker.add_devices(other.pending_devices + other.claimed_devices)
-            if other.detail:
-                tracker.detail = tracker.detail or TrackerDetail(other.detail.step)
-                tracker.add_removals(unite([other.detail.pending_removals, other.detail.claimed_removals]))
-                for change in other.detail.pending + other.detail.claimed:
-                    tracker.add_selected(change.times, change.selectors)
-            if tracker.detail:
-                tracker.detail.pending_inserts = inserts
+            (self.by_view.get(view) or self._start(view, other.source, other.joined_sources, stored)).absorb(other)
         for database_id in arriving:
             for view, tracker in self.watching.get(database_id, ()):
-                if view not in imported.by_view or imported.by_view[view].source != tracker.source:
+                known = imported.by_view.get(view)
+                if known is None or tracker.source not in (known.source, *known.joined_sources):
                     tracker.add_ranges(ALL_TIME)
 
     def drop(self, view: int) -> None:

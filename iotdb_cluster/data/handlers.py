@@ -531,8 +531,7 @@ def _claim_changes(entry: EntryContext, body: ClaimChanges) -> ChangeTracker:
     state = entry.state
     state.check_exists(entry.database_id)
     if not entry.is_duplicate:
-        request = entry.header.request
-        return state.trackers.claim(entry.database_id, body.source, request, state.stored_databases(), body.step)
+        return state.trackers.claim(entry.database_id, body, entry.header.request, state.stored_databases())
     if entry.database_id not in state.trackers.by_view:
         raise invalid_entry("the request id of a claim was used for another entry")
     return state.trackers.by_view[entry.database_id]

@@ -12,6 +12,7 @@ from iotdb_cluster.data.change_tracking import (
     DEVICE_CHARS_MAX,
     ChangeTracker,
     ChangeTrackers,
+    ClaimChanges,
     ReleaseChanges,
     TrackedSource,
 )
@@ -30,7 +31,7 @@ def rows_at(times: list[int]) -> list[Tablet]:
 
 def tracking() -> ChangeTrackers:
     trackers = ChangeTrackers()
-    trackers.claim(VIEW_ID, SOURCE, RequestId(1, 1, 1, 1), ())
+    trackers.claim(VIEW_ID, ClaimChanges(SOURCE), RequestId(1, 1, 1, 1), ())
     return trackers
 
 
@@ -56,7 +57,7 @@ def test_tracker_becomes_coarser_instead_of_growing() -> None:
 def test_delayed_release_does_not_affect_a_later_claim() -> None:
     trackers = tracking()
     trackers.record(SOURCE_ID, RangeDeleted((), 0, 9))
-    trackers.claim(VIEW_ID, SOURCE, RequestId(2, 1, 1, 1), ())
+    trackers.claim(VIEW_ID, ClaimChanges(SOURCE), RequestId(2, 1, 1, 1), ())
     trackers.release(VIEW_ID, ReleaseChanges((1, 1, 1), ALL_TIME, ()))
     assert trackers.by_view[VIEW_ID].claimed == ((0, 9),)
 

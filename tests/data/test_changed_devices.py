@@ -12,7 +12,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import covers
 from iotdb_cluster.data import changed_devices
-from iotdb_cluster.data.change_tracking import ChangeTrackers, ReleaseChanges, TrackedSource
+from iotdb_cluster.data.change_tracking import ChangeTrackers, ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.changes import RangeDeleted
 from iotdb_cluster.schema import PathPattern, split_path
 from tests.simulator.thresholds import preset, use_thresholds
@@ -22,7 +22,7 @@ SOURCE = TrackedSource((SOURCE_ID,), (), 1_000, 0, "")
 
 
 def claim(trackers: ChangeTrackers, step: int = 10) -> ChangeTrackers:
-    trackers.claim(VIEW_ID, SOURCE, RequestId(1, 1, 1, 1), (), step)
+    trackers.claim(VIEW_ID, ClaimChanges(SOURCE, step), RequestId(1, 1, 1, 1), ())
     return trackers
 
 

@@ -10,7 +10,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, covers, unite
 from iotdb_cluster.data import changes
 from iotdb_cluster.data import link_tracking as links
-from iotdb_cluster.data.change_tracking import ChangeTrackers, ReleaseChanges, TrackedSource
+from iotdb_cluster.data.change_tracking import ChangeTrackers, ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.schema import PathPattern
 from tests.data.random_blocks import DEVICES, draw_block
 from tests.meta.generated_logs import Draws, Recording, replaced
@@ -45,7 +45,7 @@ def draw_change(draws: Draws, request: RequestId) -> tuple[changes.DataChange, s
 def refresh(draws: Draws, trackers: ChangeTrackers, request: RequestId, stored: set[int]) -> Iterator[Any]:
     """Claim the changes for the view and the link, and release them when resumed."""
     source = TrackedSource((SOURCE,), ("k",), 5, 1, draws.mostly("", "new"))
-    trackers.claim(VIEW, source, request, stored, draws.one(0, 0, 2, 3))
+    trackers.claim(VIEW, ClaimChanges(source, draws.one(0, 0, 2, 3)), request, stored)
     versions = ((table, (SOURCE,), draws.mostly("", "new"), table == 1) for table in (1, 2))
     tables = tuple(links.TrackedTable(*version, draws.one(None, 10, 20, -(2**63))) for version in versions)
     claim = trackers.claim_for_link(links.ClaimLinkChanges(LINK, tables, 5, 1), request, 1, stored)

@@ -9,6 +9,7 @@ from functools import cache
 from itertools import accumulate
 
 import numpy as np
+import pyarrow as pa
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cache import Cache
@@ -33,7 +34,7 @@ CLOSING_MS = 180_000  # after which a window that is neither the current nor the
 DELAY_MEMORY_MS = 3_600_000  # for which a delay is expected again after it has cost all states twice
 ADDED_CUTS_MAX = 64  # of one window, because each part adds to the cost of every refresh
 
-type WindowCache = Cache[Hashable, SettledStates | list[RowBatch]]
+type WindowCache = Cache[Hashable, SettledStates | list[RowBatch] | pa.Table]  # also the copies of reference tables
 
 
 @dataclass(slots=True)

@@ -64,6 +64,10 @@ class ViewClaim:
         """The devices whose attributes have changed."""
         return {device for tracker in self.trackers.values() for device in tracker.claimed_devices}
 
+    def of_joined(self, index: int) -> ViewClaim:
+        """Return the claim of a further source, by its position among those that were passed to `claim`."""
+        return ViewClaim({group: (tracker.joined or ())[index] for group, tracker in self.trackers.items()})
+
 
 class TrackerClient:
     """A client of one view's change trackers in all data groups. `view` is the id of its hidden database."""
@@ -79,17 +83,20 @@ class TrackerClient:
             for group in node.meta.state.groups
         )
 
-    async def claim(self, source: TrackedSource) -> ViewClaim:
-        """Claim the pending changes."""
+    async def claim(self, source: TrackedSource, joined: tuple[TrackedSource, ...] = ()) -> ViewClaim:
+        """Claim the pending changes of the first source and, since cluster level 12, of any further ones."""
         state = self._node.meta.state
         step = min(from_ms(STEP_MS, self._node.settings.timestamp_precision), source.width // STEPS_PER_CELL_MIN)
-        body = ClaimChanges(source, max(1, step))
+        body = ClaimChanges(source, max(1, step), joined)
         groups = [group.id for group in state.groups]
         trackers = await gather_all(self._propose(group, body) for group in groups)
         return ViewClaim(dict(zip(groups, trackers, strict=True)))
 
     async def release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges) -> None:
-        """Add the `derived` changes to a claim, and remove the `refreshed` times from it."""
+        """Add the `derived` changes to a claim, and remove the `refreshed` times from it.
+
+        All claimed changes of the further sources are removed, so `derived` must have what they make stale.
+        """
         common = derived.times if claim.replaced_ids is None else derived.common
         kept: list[DeviceChange] = []
         for change in derived.by_device:

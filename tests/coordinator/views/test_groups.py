@@ -121,7 +121,7 @@ def test_devices_of_the_tree_are_selected_by_their_levels(trial: Trial, sql: Sql
 def test_view_continues_without_a_fill_when_devices_begin_to_be_tracked(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(trackers, "ClaimChanges", lambda source, _: ClaimChanges(source, 0))  # as release 0.7.0 claims
+    monkeypatch.setattr(trackers, "ClaimChanges", lambda source, *_: ClaimChanges(source, 0))  # as release 0.7.0 claims
     insert(sql, [(week * WEEK, meter, 1) for week in range(3) for meter in "ab"])
     sql(CREATE_HOURLY)
     refreshed(sql)

@@ -54,7 +54,7 @@ class Groups:
         if not isinstance(body, ClaimChanges):
             return trackers.release(view, body)
         self.claims += group == 1
-        trackers.claim(view, body.source, RequestId(1, 1, next(self.sequence), 1), (), body.step)
+        trackers.claim(view, body, RequestId(1, 1, next(self.sequence), 1), ())
         if self.loses_claim and group == 2:
             raise LOST
         return copy.deepcopy(trackers.by_view[view])
