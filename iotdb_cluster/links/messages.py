@@ -17,7 +17,7 @@ from iotdb_cluster.common.link_records import Connection, SiteReport
 from iotdb_cluster.common.time_ranges import intersect
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.slices import GROUPS_MAX, STEPS_MAX, Count, Extent, Grid, Int64, Slice
-from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.catalog import Category, TableKind
 
 VERSION_1: Final = 1  # of release 0.6.0; `Hello` and its response always have it
 VERSION_2: Final = 2  # of release 0.7.0
@@ -70,6 +70,7 @@ class Declaration(_Message, frozen=True):
     keeps_future: bool = False  # a break also protects the rows that are later than the present
     # Origins whose rows an undo has merged into this one, so that the changes between them are no breaks.
     merged_origins: Annotated[tuple[Token, ...], msgspec.Meta(max_length=MERGED_ORIGINS_MAX)] = ()
+    kind: TableKind = TableKind.MEASURED  # an earlier center ignores it; see `Welcome`
 
 
 class SelectedRange(_Message, frozen=True):
@@ -122,6 +123,7 @@ class Hello(_Message, frozen=True, tag=1):
     token: Token
     precision: Precision
     wants_site_tag: bool = False
+    has_reference_tables: bool = False  # since 0.10.0
 
 
 class _Request(_Message, frozen=True):
@@ -217,6 +219,7 @@ class Welcome(_Message, frozen=True, tag=2):
     settle_ms: Count
     now_ms: Count | None = None  # the center's wall clock; since version 2
     site_tag: Name | None = None  # if the edge wants it; since 0.9.0
+    has_reference_tables: bool = False  # both ends do; since 0.10.0
 
 
 class Declared(_Message, frozen=True, tag=3):

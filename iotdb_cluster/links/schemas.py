@@ -7,11 +7,12 @@ from collections.abc import Collection, Mapping, Sequence
 from msgspec import UNSET, structs
 
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.link_records import REVERSIBLE_BREAKS_MAX, Link, LinkedTable, Site
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.messages import DeclaredColumn
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import WIDER_TYPES, Category, Table, TableColumn
+from iotdb_cluster.tables.catalog import HIDDEN_TIME, WIDER_TYPES, Category, Table, TableColumn, TableKind
 from iotdb_cluster.tables.errors import semantic_error
 
 _STRINGS = {ClientType.STRING, ClientType.TEXT}
@@ -51,6 +52,11 @@ def misdirected_tables(tables: Sequence[Table], link: Link) -> dict[int, Finding
     }
 
 
+def first_linked_time(link: Link, table: Table) -> int:
+    """Return the time from which a link sends a table. An old row of a reference table can still apply."""
+    return INT64_MIN if table.is_reference else link.options.since
+
+
 def updated_record(
     record: LinkedTable, table: Table, databases: Collection[int], *, lists_replacements: bool = False
 ) -> LinkedTable:
@@ -58,7 +64,8 @@ def updated_record(
 
     Raises CallerError if a new column has the name under which a renamed one is sent.
     """
-    names = dict(record.columns)
+    # The time of a table that has become dated is sent under its new name.
+    names = {column_id: name for column_id, name in record.columns if not (table.is_dated and name == HIDDEN_TIME)}
     ids = {name: column_id for column_id, name in record.columns}
     present = {column.id: column for column in table.columns}
     breaks = record.breaks + (not set(record.databases) <= set(databases))
@@ -101,13 +108,29 @@ def columns_by_sent_name(record: LinkedTable, table: Table) -> dict[str, TableCo
 # --- at the center ----------------------------------------------------------------------------------------------------
 
 
-def table_creation(site: Site, name: str, declared: Sequence[DeclaredColumn]) -> changes.CreateTable:
+def table_creation(
+    site: Site, name: str, declared: Sequence[DeclaredColumn], kind: TableKind = TableKind.MEASURED
+) -> changes.CreateTable:
     """Return the change that creates the center's table for these columns."""
     columns = [TableColumn(column.name, column.type, column.category) for column in declared]
     times = [column for column in columns if column.category is Category.TIME]
     others = [column for column in columns if column.category is not Category.TIME]
     site_tag = TableColumn(site.tag, ClientType.STRING, Category.TAG)
-    return changes.CreateTable(site.database, name, (*times, site_tag, *others), if_not_exists=True)
+    change = changes.CreateTable(site.database, name, (*times, site_tag, *others), if_not_exists=True)
+    return change if kind is TableKind.MEASURED else structs.replace(change, is_reference=True)
+
+
+def kind_change(table: Table, declared: Sequence[DeclaredColumn], kind: TableKind) -> changes.AddColumns | None:
+    """Return the change that dates the center's table, if it needs one. Raises CallerError if the kinds conflict."""
+    if table.can_hold(kind):
+        return None
+    times = tuple(
+        TableColumn(item.name, item.type, item.category) for item in declared if item.category is Category.TIME
+    )
+    if table.is_undated and kind is TableKind.DATED and times:
+        return changes.AddColumns(table.database, table=table.name, columns=times)
+    text = f"the table is {kind.phrase} at the edge, but {table.kind.phrase} at the center"
+    raise semantic_error(f"{text}: rename it at the center, or at the edge if it has never been sent")
 
 
 def needed_change(

@@ -84,12 +84,14 @@ class FutureDevices:
     async def _search(self) -> None:
         node = self._node
         low = from_ms(node.world.clock.wall_ms() + CLOCK_ERROR_MS_MAX, node.settings.timestamp_precision)
-        views = {
-            table.storage_path for table in node.meta.state.tables.all_tables() if table.derivation or table.is_internal
+        skipped = {
+            table.storage_path
+            for table in node.meta.state.tables.all_tables()
+            if table.derivation or table.is_internal or table.is_reference  # a tariff can be entered in advance
         }
         matches = []
         for database in node.meta.state.databases(hidden=True):
-            if database.path not in views and (devices := await self._search_database(database.id, low)):
+            if database.path not in skipped and (devices := await self._search_database(database.id, low)):
                 matches.append(_Matches(min(len(devices), DEVICES_MAX), sorted(devices)[:EXAMPLES_MAX]))
             await next_turn()
         self._matches = matches

@@ -45,6 +45,11 @@ class TableKind(IntEnum):
     UNDATED = 1  # one row per key
     DATED = 2  # each field applies from its row until the key's next value
 
+    @property
+    def phrase(self) -> str:
+        """What messages call a table of this kind, with its article."""
+        return ("an ordinary table", "an undated reference table", "a dated reference table")[self]
+
 
 class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     """A column of a table or view.
@@ -361,6 +366,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     def is_undated(self) -> bool:
         """Whether it is a reference table with one row per key. Its `time` is hidden, and 0 in every row."""
         return self.kind is TableKind.UNDATED
+
+    def can_hold(self, kind: TableKind) -> bool:
+        """Return whether the rows of a table of another kind keep their meaning in this one, and their lifetime."""
+        return self.is_dated or self.kind is kind
 
     @property
     def has_windows(self) -> bool:

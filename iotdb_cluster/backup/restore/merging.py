@@ -131,6 +131,10 @@ class MergingRestore:
             lives[0].database, lives, [self._services.catalog.table_storage(live.storage_path) for live in lives]
         )
         for table, live in pairs:
+            if not live.can_hold(table.kind):
+                kinds = f"{live.full_name} is {live.kind.phrase}, but the backup has {table.kind.phrase}"
+                advice = "restore the table with --as instead, and copy the rows with INSERT ... SELECT"
+                raise _invalid(f"nothing was restored, because {kinds}: {advice}")
             self._check_dropped_columns(table, live)
         storages = [self._backup.table_storage(table.storage_path) for table, _ in pairs]
         await self._data.prepare(list(filter(None, storages)))

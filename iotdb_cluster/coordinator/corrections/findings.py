@@ -59,7 +59,7 @@ def _with_tables(
 
 def _describe(state: MetaState, table: Table, correction: PartialCorrection) -> str:
     text = f"{'DELETE FROM' if correction.source.deletes else 'UPDATE'} {table.sql_name} {correction.source.text}"
-    if correction.remaining_from is None:
+    if correction.remaining_from is None or table.is_undated:
         return text
     first = time_text(correction.remaining_from, state.settings["timestamp_precision"])
     return f"{text}; the rows with {sql_name(table.time.name)} >= {first} remain"

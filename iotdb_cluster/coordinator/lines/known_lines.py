@@ -139,7 +139,7 @@ class KnownLines:
             target, table = request.find(name := measurement.decode())
         except CallerError, UnicodeDecodeError:
             return None  # reported with line numbers when the lines are parsed and fitted
-        if table is None or not target.is_claimed or table.name != name.lower():
+        if table is None or table.is_undated or not target.is_claimed or table.name != name.lower():
             return None
         if has_other_case(table, request.bucket.partition("/")[0], name):  # the cache serves all senders
             return None

@@ -147,6 +147,8 @@ class LineRequest:
         for _ in range(ATTEMPTS_MAX):
             # Misfits are final only once the catalog has the columns that they were compared with.
             lines, misfits = replace(original, accepted=original.accepted.copy()), Rejections()
+            if table is not None and table.is_undated:
+                lines = replace(lines, times=np.zeros_like(lines.times), remainders=np.zeros_like(lines.remainders))
             unescaped = original.numbers[:0]
             if lines.has_backslashes and not target.keeps_backslashes:
                 lines, unescaped = await self._compute(lines, partial(with_legacy_escapes, lines))

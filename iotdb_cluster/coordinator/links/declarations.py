@@ -21,7 +21,7 @@ from iotdb_cluster.links.bindings import ColumnMatch
 from iotdb_cluster.links.messages import Declaration, Declare, Declared
 from iotdb_cluster.links.pages import OutdatedColumns
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.schemas import check_declaration, copy_version, needed_change, table_creation
+from iotdb_cluster.links.schemas import check_declaration, copy_version, kind_change, needed_change, table_creation
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.sites import without_breaks
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
@@ -95,7 +95,12 @@ class Declarations:
         for _ in range(CHANGES_MAX):
             site = current()
             if (table := self._table(site, name)) is None:
-                await self._change(await run_by_cost(workers, cost, table_creation, site, name, columns))
+                await self._change(
+                    await run_by_cost(workers, cost, table_creation, site, name, columns, declaration.kind)
+                )
+                continue
+            if (dating := await run_by_cost(workers, cost, kind_change, table, columns, declaration.kind)) is not None:
+                await self._change(dating)
                 continue
             match = await run_by_cost(workers, cost, ColumnMatch, site, node.meta.state.sites.all(), table, declaration)
             await self._check_tags(site, match)

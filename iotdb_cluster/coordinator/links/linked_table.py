@@ -32,7 +32,7 @@ from iotdb_cluster.links.messages import (
 )
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.schemas import columns_by_sent_name, merged_origins, updated_record
+from iotdb_cluster.links.schemas import columns_by_sent_name, first_linked_time, merged_origins, updated_record
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables.catalog import Category, Table
@@ -128,6 +128,8 @@ class DeclaredTable:
         table = self.table
         if node.meta.state.sites.receives(table.database, table.name):
             raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
+        if table.is_reference and not self._connection.has_reference_tables:
+            raise semantic_error("the center would let a reference table expire: upgrade all its nodes to 0.10.0")
         link = self._connection.link()
         record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
         arguments = structs.replace(record, name=self.name), table, self.tracked.databases
@@ -145,7 +147,8 @@ class DeclaredTable:
         source_breaks = self.copy.source_breaks
         self._origin = f"{link.identity}/{table.id}/{self._record.breaks + source_breaks}"
         merged = merged_origins(link, self._record)
-        return Declaration(self.key, self._origin, declared, edge_table, source_breaks > 0, merged)
+        keeps_future = source_breaks > 0 or table.is_dated
+        return Declaration(self.key, self._origin, declared, edge_table, keeps_future, merged, table.kind)
 
     async def accept(self, response: Declared | Refusal) -> TableMapping:
         """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""
@@ -260,7 +263,7 @@ class DeclaredTable:
         return self._first_unexpired(self._connection.center_clock.now_ms() or self._node.world.clock.wall_ms())
 
     def _first_unexpired(self, now_ms: int | None) -> int:
-        since = self._scaled(self._connection.link().options.since)
+        since = self._scaled(first_linked_time(self._connection.link(), self.table))
         if self._center_ttl_ms is None or now_ms is None:
             return since
         return max(since, from_ms(now_ms - self._center_ttl_ms, self._connection.precision))

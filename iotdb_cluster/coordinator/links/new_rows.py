@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.links.trackers import BufferedRows, LinkTrackers
 from iotdb_cluster.links.blocks import OutdatedBlocks, rows_of_blocks
 from iotdb_cluster.links.messages import BATCHES_MAX, Append, Appended, Batch, Reason
 from iotdb_cluster.links.pages import ROWS_BYTES_MAX
+from iotdb_cluster.links.schemas import first_linked_time
 from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
@@ -96,7 +97,7 @@ class NewRows:
     async def _encode(self, table: TableBacklog, blocks: Sequence[Block]) -> tuple[bytes, int] | None:
         """Return the encoded rows and their number, or None if there are none or they have to be compared instead."""
         declared = table.declared
-        since = self._connection.link().options.since
+        since = first_linked_time(self._connection.link(), declared.table)
         try:
             return await self._node.world.workers.run(_encode, declared, blocks, since, pool=Pool.SHORT)
         except (CallerError, OutdatedBlocks, _NotSendable) as error:  # the comparison reports what is lasting

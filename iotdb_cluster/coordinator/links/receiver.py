@@ -218,7 +218,9 @@ class SiteReceiver:
         settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
         version = min(hello.version, HIGHEST_VERSION)
         site_tag = site.tag if hello.wants_site_tag else None
-        return Welcome(version, connection, precision, settle_ms, self._stated_time_ms(version), site_tag)
+        now_ms = self._stated_time_ms(version)
+        has_reference_tables = hello.has_reference_tables and self._node.meta.state.features.reference_tables
+        return Welcome(version, connection, precision, settle_ms, now_ms, site_tag, has_reference_tables)
 
     def _traffic_of(self, site: Site) -> _Traffic:
         traffic = self._traffic.get(site.name)

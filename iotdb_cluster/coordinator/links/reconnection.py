@@ -20,6 +20,7 @@ from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.trackers import LinkTrackers
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
 from iotdb_cluster.links.request_sizes import RequestSizes
+from iotdb_cluster.links.schemas import first_linked_time
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.runtime.channels import ChannelError, Endpoint
@@ -135,13 +136,14 @@ class _LinkRunner:
             state = node.meta.state
             if (link := state.links.by_id(progress.link.id)) is None:
                 return
+            first_times = {table.id: first_linked_time(link, table) for table in linked_tables(state.tables, link)}
             tracked = [tracked_table(state, link, table) for table in linked_tables(state.tables, link)]
             parts = await self._unsent_changes(tracked)
             for item in tracked:
                 changes = reduce(or_, (part.get(item.table, TableChanges()) for part in parts), TableChanges())
                 table = progress.table(item.table)
                 table.unsent = intersect(
-                    [unite([changes.history, changes.changed]), ((link.options.since, INT64_MAX),)]
+                    [unite([changes.history, changes.changed]), ((first_times[item.table], INT64_MAX),)]
                 )
             if progress.complete_until_ms not in (None, link.complete_until_ms):
                 command = commands.RecordLinkProgress(link.id, progress.complete_until_ms, None)

@@ -34,6 +34,7 @@ from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import attribute_key
 
 INLINE_BYTES_MAX = MIB  # of rows that are converted to tablets on the event loop
@@ -135,8 +136,10 @@ class TableRowStore:
     async def _write_rows(self, batches: Sequence[tuple[TableMapping, LinkRows]]) -> None:
         node = self._node
         await self._widenings.catch_up()
-        for mapping, _ in batches:
+        for mapping, rows in batches:
             self._require_columns(mapping)
+            if mapping.table.is_undated and rows.times.any():
+                raise semantic_error(f"the rows of the undated table '{mapping.table.name}' must have the time 0")
         size = sum(rows.nbytes for _, rows in batches)
         cost = max(size / INLINE_BYTES_MAX, sum(len(rows.fields) for _, rows in batches) / INLINE_ITEMS_MAX)
         with closing(MemoryAccount(node.query_budget, node.settings)) as account:

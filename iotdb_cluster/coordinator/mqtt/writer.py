@@ -42,6 +42,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     ReadContext,
     TimedRows,
     assign_times,
+    at_time_zero,
     attribute_values,
     pack_rows,
 )
@@ -282,7 +283,9 @@ class RuleWriter:
         workers = node.world.workers
         cost = len(timed.rows) / INLINE_ITEMS_MAX
         is_compared = timed.is_truncated or table.has_truncated_times
-        if node.meta.state.features.guarded_inserts and await run_by_cost(workers, cost, _needs_guard, timed):
+        if table.is_undated:  # every row corrects the stored one
+            timed = await run_by_cost(workers, cost, at_time_zero, timed)
+        elif node.meta.state.features.guarded_inserts and await run_by_cost(workers, cost, _needs_guard, timed):
             guarded = GuardedWrite(node, self._writes, user, deadline)
             timed, has_corrections = await guarded.run(converted, timed, is_compared=is_compared)
             if not (has_corrections or (timed.rows and not is_compared and self._is_marked(table))):

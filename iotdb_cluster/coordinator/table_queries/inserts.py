@@ -14,6 +14,7 @@ from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB, SCAN_BATCH_ROWS
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.warning_text import present
 from iotdb_cluster.coordinator.read.queries import InsertProtection, StatementCall
@@ -37,6 +38,7 @@ from iotdb_cluster.tables.writes.assignments import assigned_values
 from iotdb_cluster.tables.writes.batches import TableBatch
 from iotdb_cluster.tables.writes.inserts import (
     cell_of,
+    default_time,
     inserted_columns,
     literal_rows,
     misplaced_names_warning,
@@ -129,7 +131,7 @@ class TableInserts:
         self, call: StatementCall, query: StatementCall, table: Table, columns: Sequence[TableColumn], *, has_list: bool
     ) -> Completion:
         """Spool the result of a statement's query, check it, and only then store it."""
-        if table.time not in columns:
+        if table.time not in columns and not table.is_reference:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
         session = call.session
         spool = self._bulk.create_spool(SessionMemory(self._memory, f"{session.user} at {client_host(session.client)}"))
@@ -156,6 +158,7 @@ class TableInserts:
     ) -> ResultHeader:
         world = self._node.world
         began_ms = world.clock.wall_ms()
+        now = from_ms(began_ms, self._node.settings.timestamp_precision)
         result = await self._queries.execute(query, target_id=table.id)
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
@@ -164,7 +167,7 @@ class TableInserts:
             while (batch := await result.fetch(query.fetch_rows)) is not None:
                 cost = batch.nbytes / INLINE_CONVERTED_BYTES
                 await spool.add(
-                    await run_by_cost(world.workers, cost, _selected_rows, table, columns, kinds, batch), began_ms
+                    await run_by_cost(world.workers, cost, _selected_rows, table, columns, kinds, batch, now), began_ms
                 )
         finally:
             await result.close()
@@ -194,12 +197,14 @@ def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None
 
 
 def _selected_rows(
-    table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
+    table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch, now: int
 ) -> TableBatch:
     values = {
         column: assigned_values(selected, kind, column, "the query")
         for column, kind, selected in zip(columns, kinds, batch.columns, strict=True)
     }
+    if table.time not in values:
+        return TableBatch(table, np.full(len(batch.times), default_time(table, now), np.int64), values)
     times = values.pop(table.time)
     if not times.mask().all():
         raise semantic_error(f"the query returns a null for the column '{table.time.name}'")

@@ -32,7 +32,7 @@ from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import expired_row, semantic_error, sqlstate_of, unknown_column
 from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.writes.batches import TableBatch
-from iotdb_cluster.tables.writes.inserts import misplaced_names_warning
+from iotdb_cluster.tables.writes.inserts import default_time, misplaced_names_warning
 
 ComputedValue = tuple[pa.Array, str]  # an array of one value, and the name of its type
 InputColumn = tuple[pa.Array, str] | list[TextValue] | list[TextValue | ComputedValue]
@@ -42,21 +42,28 @@ class WriteTarget:
     """Converts values for some columns of a table. Raises CallerError if the statement does not fit the table.
 
     `width` is the number of values in each row, if the statement determines it. `time_range` has the oldest and the
-    latest time that the table accepts.
+    latest time that the table accepts. The rows of a dated reference table that have no time get `now`.
     """
 
     def __init__(
-        self, table: Table, name: TargetName, width: int | None, settings: InputSettings, time_range: tuple[int, int]
+        self,
+        table: Table,
+        name: TargetName,
+        width: int | None,
+        settings: InputSettings,
+        time_range: tuple[int, int],
+        now: int = 0,
     ) -> None:
         self.table = table
         self._has_list = bool(name.columns)
         self._settings = settings
         self._time_range = time_range
-        self.columns = self._named(name.columns) if name.columns else list(table.columns[:width])
+        self._default_time = default_time(table, now)
+        self.columns = self._named(name.columns) if name.columns else list(table.visible_columns[:width])
         if width is not None and width != len(self.columns):
             more, fewer = ("expressions", "target columns")[:: 1 if width > len(self.columns) else -1]
             raise semantic_error(f"INSERT has more {more} than {fewer}", "42601")
-        if table.time not in self.columns:
+        if table.time not in self.columns and not table.is_reference:
             text = f'the column "{table.time.name}" has no default: give each row a time, such as now()'
             raise semantic_error(text, "23502")
         self.types = [COLUMN_TYPES[column.type] for column in self.columns]
@@ -66,7 +73,7 @@ class WriteTarget:
         columns: dict[TableColumn, None] = {}
         for name in names:
             column = written_column(self.table, name)
-            if column is None:
+            if column is None or (self.table.is_undated and column is self.table.time):
                 raise unknown_column(name, f"add it to {self.table.name} with ALTER TABLE in iotdb sql")
             if column in columns:
                 raise semantic_error(f'column "{name}" specified more than once', "42701")
@@ -90,12 +97,12 @@ class WriteTarget:
 
     def _check_conflict(self, conflict: ConflictUpdate) -> set[TableColumn]:
         """Raise unless the clause describes how every write overwrites. Return the columns that it would clear."""
-        keys = (self.table.time, *self.table.tags)
+        is_undated = self.table.is_undated
+        keys = self.table.tags if is_undated else (self.table.time, *self.table.tags)
         if set(self._named(conflict.keys)) != set(keys):
             listed = ", ".join(quote_name(column.name) for column in keys)
-            raise semantic_error(
-                f"the key of {self.table.name} is its time and tags: write ON CONFLICT ({listed})", "42P10"
-            )
+            text = f"the key of {self.table.name} is its {'tags' if is_undated else 'time and tags'}"
+            raise semantic_error(f"{text}: write ON CONFLICT ({listed})", "42P10")
         assigned = self._named([*conflict.replaced, *conflict.coalesced])
         replaced = set(assigned[: len(conflict.replaced)]).difference(keys)
         if kept := sorted(column.name for column in set(self.columns).difference(keys, assigned)):
@@ -208,6 +215,9 @@ class WriteTarget:
             refuse_rows(~values.valid, lambda _: semantic_error(f"a null does not replace a stored value: {advice}"))
 
     def _batch(self, values: dict[TableColumn, Column], remainders: Int64Array) -> TableBatch:
+        if self.table.time not in values:
+            count = len(values[self.columns[0]])
+            return TableBatch(self.table, np.full(count, self._default_time, np.int64), values)
         times = np.asarray(values.pop(self.table.time).values)
         return TableBatch(self.table, times, values, remainders if remainders.any() else None)
 

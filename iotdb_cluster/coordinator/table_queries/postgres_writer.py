@@ -58,7 +58,8 @@ class PostgresWriter:
                 raise
             raise unknown_table(*scope, f"create it with iotdb sql --database {shlex.quote(scope.database)}") from None
         latest = from_ms(INSERTED_TIME_MS_MAX, settings.precision)
-        return WriteTarget(table, name, width, settings, (self._oldest(table), latest))
+        now = from_ms(self._node.world.clock.wall_ms(), settings.precision)
+        return WriteTarget(table, name, width, settings, (self._oldest(table), latest), now)
 
     def _oldest(self, table: Table) -> int:
         return oldest_accepted(self._node, self._node.world.clock.wall_ms(), table, table.ttl_ms)

@@ -47,6 +47,8 @@ def _table_targets(state: MetaState, record: UndoRecord, table: Table, interim: 
     def refuse(reason: str) -> Exception:
         return undo_interims.cannot_merge(record, reason, undo_interims.table_rename(state, interim))
 
+    if not table.can_hold(interim.kind):
+        raise refuse(f"the new '{interim.full_name}' is {interim.kind.phrase}, and the dropped one {table.kind.phrase}")
     sources = {own.line_source for own in (table, interim) if own.line_source is not None}
     if len(sources) > 1 and not (table.shares_claim or interim.shares_claim):
         raise refuse(f"the new table '{interim.full_name}' has the lines of another measurement or retention policy")

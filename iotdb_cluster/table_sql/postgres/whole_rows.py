@@ -10,8 +10,8 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler, visible_fields
 from iotdb_cluster.table_sql.bind.scopes import RelationField
 from iotdb_cluster.table_sql.errors import unsupported
-from iotdb_cluster.table_sql.expressions.types import BOOLEAN
-from iotdb_cluster.table_sql.expressions.values import SqlValue, constant
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, TIMESTAMP
+from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, constant
 from iotdb_cluster.tables.catalog import Category
 
 
@@ -41,6 +41,8 @@ def whole_row(compiler: SqlCompiler, node: exp.Column) -> WholeRow | None:
         return None
     names = {field.value.name for field in fields}
     for scan in compiler.workspace.scans:
+        if scan.table.is_undated and names == scan.columns.keys() - {scan.time}:
+            return WholeRow(fields, column_value(scan.time, TIMESTAMP))
         if names == scan.columns.keys():
             for field in fields:
                 if scan.columns[field.value.name].category is Category.TIME:

@@ -41,7 +41,7 @@ def preview_columns(
     for row in converted.rows[:ROWS_MAX]:
         layout = row.layout
         time_ns = context.now_ns if row.time_ns is None else row.time_ns
-        cells: dict[str, Any] = {table.time.name: time_ns // context.unit_ns}
+        cells: dict[str, Any] = {} if table.is_undated else {table.time.name: time_ns // context.unit_ns}
         cells |= {name: to_text(row.values[position]) for name, position in layout.identity}
         cells |= {column.name: to_text(row.values[position]) for column, position in layout.attributes}
         rows.append(cells | {column.name: cell for column, cell in zip(layout.fields, row.cells, strict=True)})

@@ -429,6 +429,7 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
     timed: list[tuple[MessageRow, int, int]] = []
     remainders: dict[tuple[str, int], int] = {}
     last_arrival = 0
+    is_undated = converted.table is not None and converted.table.is_undated
     for row in converted.rows:
         if row.time_ns is None:
             time = arrivals.assign(row.device, row.source.held_ns // unit_ns)
@@ -436,7 +437,7 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
             last_arrival = max(last_arrival, time)
         else:
             time, remainder = divmod(row.time_ns, unit_ns)
-        if remainders.setdefault((row.device, time), remainder) == remainder:
+        if is_undated or remainders.setdefault((row.device, time), remainder) == remainder:
             timed.append((row, time, remainder))
         else:
             converted.collide(row, semantic_error(_COLLISION))
@@ -444,6 +445,11 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
         ranks: dict[object, int] = {}
         timed.sort(key=lambda item: ranks.setdefault(item[0].layout, len(ranks)))
     return TimedRows(timed, any(remainders.values()), last_arrival)
+
+
+def at_time_zero(timed: TimedRows) -> TimedRows:
+    """Return rows as an undated reference table stores them. Only what is kept for a replay needs their own times."""
+    return TimedRows([(row, 0, 0) for row, _, _ in timed.rows], False, timed.last_arrival)
 
 
 def pack_rows(timed: TimedRows, is_compared: bool) -> PackedRows:

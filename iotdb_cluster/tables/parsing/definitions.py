@@ -113,6 +113,13 @@ def _result_names(columns: tuple[ColumnSpec, ...], restrict: bool) -> tuple[tupl
     return tuple((column.name, column.comment) for column in columns)
 
 
+def _check_time_name(columns: tuple[ColumnSpec, ...]) -> None:
+    """Refuse another column with the name that the time gets if none is declared."""
+    categories = {column.name: column.category for column in columns}
+    if TIME_COLUMN in categories and Category.TIME not in categories.values():
+        raise semantic_error(f"the column '{TIME_COLUMN}' must be declared as TIMESTAMP TIME, or omitted")
+
+
 class DefinitionRules:
     """Parser callbacks for statements that define databases, tables, views, columns and comments."""
 
@@ -164,9 +171,6 @@ class DefinitionRules:
         return ColumnSpec(unquote(name) if stored == fold_name(name) else stored, kind, category, source, comment)
 
     def columns(self, *columns: ColumnSpec) -> tuple[ColumnSpec, ...]:
-        categories = {column.name: column.category for column in columns}
-        if TIME_COLUMN in categories and Category.TIME not in categories.values():
-            raise semantic_error(f"the column '{TIME_COLUMN}' must be declared as TIMESTAMP TIME, or omitted")
         return columns
 
     def create_table(
@@ -177,6 +181,7 @@ class DefinitionRules:
         comment: str | None,
         properties: Properties,
     ) -> Define:
+        _check_time_name(columns)
         return Define(changes.CreateTable(*table, (), _table_ttl(properties), comment, None, if_not_exists), columns)
 
     def create_reference_table(
@@ -201,6 +206,7 @@ class DefinitionRules:
         properties: Properties,
         source: Token,
     ) -> Define | CreateView:
+        _check_time_name(columns)
         if QUERY_START.match(source):
             _check_properties(properties, (_ZONE,))
             names, query = _result_names(columns, restrict), _query_text(source)

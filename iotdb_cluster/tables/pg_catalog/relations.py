@@ -39,7 +39,7 @@ class CatalogRelation(NamedTuple):
 
     @property
     def width(self) -> int:
-        return len(self.column_specs if self.table is None else self.table.columns)
+        return len(self.column_specs if self.table is None else self.table.visible_columns)
 
     @property
     def comment(self) -> str | None:
@@ -58,7 +58,7 @@ class CatalogRelation(NamedTuple):
         if self.table is None:
             name, kind = self.column_specs[number - 1].split(":")
             return CatalogColumn(self, number, name, TYPES_BY_NAME[kind.rstrip("!")], kind.endswith("!"))
-        column = self.table.columns[number - 1]
+        column = self.table.visible_columns[number - 1]
         not_null = column.category is Category.TIME and self.kind == "r"
         return CatalogColumn(self, number, column.name, COLUMN_TYPES[column.type], not_null, column.comment)
 

@@ -132,7 +132,7 @@ def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableCol
         return list(table.visible_columns)
     columns: dict[str, TableColumn] = {}
     for name in names:
-        if (column := written_column(table, name)) is None or column not in table.visible_columns:
+        if (column := written_column(table, name)) is None or (table.is_undated and column is table.time):
             raise unknown_column(name.lower())
         if column.name in columns:
             raise semantic_error(f"the column '{column.name}' is named twice in the INSERT")

@@ -222,9 +222,10 @@ class RowComparison:
                 "apart, or keep one row for each time and tags",
                 "22008",
             )
+        identity = "key" if self._table.is_undated else "time and tags"
         return semantic_error(
             f"{rows} would overwrite each other: both have {key}, with {values}. No row was stored. Add a tag that "
-            "tells them apart, or keep one row for each time and tags, as GROUP BY does",
+            f"tells them apart, or keep one row for each {identity}, as GROUP BY does",
             "23505",
         )
 
@@ -233,7 +234,8 @@ def key_text(row: TableBatch, precision: str) -> str:
     """Describe the time and the tags of a batch with one row."""
     time = np.datetime_as_string(row.times.astype(f"datetime64[{precision}]"), timezone="UTC")[0]
     tags = (f"{tag.name} = {_literal(row, tag)}" for tag in row.table.tags)
-    return ", ".join([f"{row.table.time.name} = {time}", *tags])
+    times = [] if row.table.is_undated else [f"{row.table.time.name} = {time}"]
+    return ", ".join([*times, *tags]) or "no key"
 
 
 def _literal(row: TableBatch, column: TableColumn) -> str:
