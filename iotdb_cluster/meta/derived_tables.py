@@ -19,7 +19,7 @@ EXPIRED_PATHS_MAX = 4 * TTL_RULES_MAX  # per view; beyond that, the latest cutof
 MISSED_RANGES_MAX = 256  # per view; beyond that, the closest ranges are merged
 
 
-def replace_query(old: Table, change: changes.DefineDerivedTable, source_of: Callable[[Table], Table | None]) -> Table:
+def replace_query(old: Table, change: changes.DefineDerivedTable, below: Callable[[Table], Sequence[Table]]) -> Table:
     """Return a materialized view with a new query, source and owner. Its stored rows must remain meaningful."""
     if change.derivation.alert and old.alert is None:
         raise semantic_error(f"'{old.full_name}' is not an alert")
@@ -43,11 +43,8 @@ def replace_query(old: Table, change: changes.DefineDerivedTable, source_of: Cal
         derivation = structs.replace(derivation, alert=alerts.replace_rule(old.alert, derivation.alert))
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, derivation=derivation, ttl_ms=ttl_ms, comment=change.comment or old.comment)
-    source = source_of(new)
-    while source is not None:
-        if source.id == old.id:
-            raise semantic_error(f"'{old.full_name}' cannot be computed from itself")
-        source = source_of(source)
+    if any(source.id == old.id for source in below(new)):
+        raise semantic_error(f"'{old.full_name}' cannot be computed from itself")
     return new
 
 

@@ -297,7 +297,7 @@ def _undoable_ids(state: GraceState) -> list[int]:
 def _record_view_change(state: GraceState, index: int, old: Table | None, new: Table | None) -> None:
     if new is None or new.derivation is None or not (undoable := _undoable_ids(state)):
         return
-    if old is None or old.derivation is None or old.derivation.source_id != new.derivation.source_id:
+    if old is None or old.derivation is None or old.source_ids != new.source_ids:
         state.grace.history.created[new.id] = Moment(index, new.derivation.stale_since_ms or 0)
     elif not old.derivation.expired.covers(new.derivation.expired):
         state.grace.history.add_cutoffs(index, undoable[-1], new.id, old.derivation.expired)

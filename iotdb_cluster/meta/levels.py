@@ -65,6 +65,7 @@ class Features(NamedTuple):
     window_waits: bool  # an alert can have the property `wait`
     tracker_checks: bool  # one call checks the trackers of all alerts that have nothing to do
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
+    joined_views: bool  # a materialized view can have joins and window functions
     reference_tables: bool  # a table has a kind
 
 
@@ -100,6 +101,7 @@ FEATURE_LEVELS: Final = {
     "window_waits": 12,
     "tracker_checks": 12,
     "past_mutes": 12,
+    "joined_views": 12,
     "reference_tables": 12,
 }
 

@@ -175,11 +175,10 @@ class PartialRestores:
 def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, int]) -> Table:
     """Return a table with its new id and database. A line protocol source is valid only in its original database.
 
-    A materialized view is stopped unless the rows of its source are restored too: a refresh would delete its own.
+    A materialized view is stopped unless the rows of all its sources are restored too: a refresh would delete its own.
     """
     if (derivation := table.derivation) is not None:
-        source_id = stored_ids.get(derivation.source_id, NO_SOURCE)
-        derivation = structs.replace(derivation, source_database=database, source_id=source_id)
+        derivation = derivation.with_source_ids(lambda source: stored_ids.get(source.table_id, NO_SOURCE), database)
         if derivation.alert:  # the alert that it is a copy of may still be running
             derivation = structs.replace(derivation, alert=structs.replace(derivation.alert, is_paused=True))
     if database != table.database:

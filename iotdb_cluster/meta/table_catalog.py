@@ -37,6 +37,7 @@ from iotdb_cluster.tables.catalog import (
     Table,
     TableColumn,
     TableKind,
+    ViewSource,
 )
 from iotdb_cluster.tables.column_quota import ColumnQuota
 from iotdb_cluster.tables.errors import (
@@ -145,12 +146,36 @@ class TableCatalog:
         return [view for view in dependents.values() if view.query is not None]
 
     def source_of(self, table: Table) -> Table | None:
-        """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
+        """Return the source of an alert or the first table of a materialized view, or None if there is none."""
         return (
             None
             if table.derivation is None
             else self.by_id(table.derivation.source_database, table.derivation.source_id)
         )
+
+    def sources_of(self, view: Table) -> list[tuple[ViewSource, Table]]:
+        """Return those sources of a materialized view or an alert that still exist, beginning with the first table."""
+        links = () if view.derivation is None else view.derivation.sources
+        found = ((link, self.by_id(link.database, link.table_id)) for link in links)
+        return [(link, table) for link, table in found if table is not None]
+
+    def has_all_sources(self, view: Table) -> bool:
+        return view.derivation is not None and len(self.sources_of(view)) == len(view.derivation.sources)
+
+    def tables_below(self, view: Table) -> list[Table]:
+        """Return all that a materialized view or an alert is computed from, each table after its own sources."""
+        found: dict[int, Table] = {}
+        seen = set()
+
+        def visit(reader: Table) -> None:
+            for _, source in self.sources_of(reader):
+                if source.id not in seen:
+                    seen.add(source.id)
+                    visit(source)
+                    found[source.id] = source
+
+        visit(view)
+        return list(found.values())
 
     def internal_table_of(self, view: Table) -> Table | None:
         """Return the internal table with the last readings of a view's counters or an alert's events, if any."""
@@ -341,7 +366,7 @@ class TableCatalog:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
             extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.derivation else old
-            view = self._store(derived_tables.replace_query(extended, change, self.source_of))
+            view = self._store(derived_tables.replace_query(extended, change, self.tables_below))
             inherits = old.derivation and derived_tables.inherits_readings(
                 old.derivation, change.derivation, self.source_of(view)
             )

@@ -254,13 +254,7 @@ def revive_tables(
 
 
 def _column_readers(catalog: TableCatalog, table: Table, column_id: int) -> Collection[Table]:
-    def reads(view: Table) -> bool:
-        if view.derivation is not None:
-            return column_id in dict(view.derivation.source_columns).values()
-        sources = view.query.sources if view.query else ()
-        return any(source.table_id == table.id and column_id in source.used_ids for source in sources)
-
-    return [view for view in catalog.all_tables() if table.id in view.source_ids and reads(view)]
+    return [view for view in catalog.all_tables() if view.reads_column(table.id, column_id)]
 
 
 def _is_linked(state: UndoableState, links: Links, table: Table) -> bool:

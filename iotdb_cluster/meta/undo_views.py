@@ -37,9 +37,9 @@ def interrupted_views(state: UndoableState, subject: UndoSubject, tables: dict[i
     for view in tables.values():
         if (derivation := view.derivation) is None or view.alert:
             continue
-        is_interrupted = view.id in dropped_ids or derivation.source_id in dropped_ids
-        if isinstance(subject, DroppedColumn) and derivation.source_id == subject.table_id:
-            is_interrupted = subject.column.id in dict(derivation.source_columns).values()
+        is_interrupted = view.id in dropped_ids or not dropped_ids.isdisjoint(derivation.source_ids)
+        if isinstance(subject, DroppedColumn):
+            is_interrupted = derivation.reads_column(subject.table_id, subject.column.id)
         elif isinstance(subject, DroppedAccount):
             is_interrupted = view.id in subject.view_ids
         elif paths and (source := tables.get(derivation.source_id)) is not None and source.view is not None:

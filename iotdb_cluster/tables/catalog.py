@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import cached_property
 
@@ -211,6 +211,29 @@ class AlertRule(msgspec.Struct, frozen=True):
         return next((field.name for field in source.fields if field.id == self.charted_column), None)
 
 
+class ViewSource(msgspec.Struct, frozen=True, array_like=True):
+    """A table that a materialized view or an alert reads. It is bound by id, so renames have no effect.
+
+    `columns` has the column id for each name in the query. A joined table also has the names by which the query refers
+    to it, and a window can depend on its rows from as long as `reach` before its start.
+    """
+
+    database: str
+    table_id: int
+    columns: tuple[tuple[str, int], ...]
+    written_database: str = ""
+    written_name: str = ""
+    reach: int = 0
+
+    @property
+    def column_ids(self) -> set[int]:
+        return {number for _, number in self.columns}
+
+    def view_cutoffs(self, own: Cutoffs) -> Cutoffs:
+        """Return the times before which the view lacks rows of this table, if that lacks those before `own`."""
+        return Cutoffs.uniform(own.latest).shifted(self.reach) if self.written_name else own
+
+
 class Derivation(msgspec.Struct, frozen=True):
     """Defines a derived table: a materialized view, whose columns are the results of `query` in order, or an alert.
 
@@ -232,6 +255,7 @@ class Derivation(msgspec.Struct, frozen=True):
       kept readings. They identify a restored source. Since level 11.
     * `alert` is set if its rows are the episodes of an alert. Since level 11.
     * `is_filling` is set, and queries wait, until the rows of a new query have been computed once. Since level 12.
+    * `joined` are the further tables of the query. Since level 12.
     """
 
     query: str
@@ -252,6 +276,28 @@ class Derivation(msgspec.Struct, frozen=True):
     renamed_columns: tuple[tuple[str, int], ...] | msgspec.UnsetType = msgspec.UNSET
     alert: AlertRule | msgspec.UnsetType = msgspec.UNSET
     is_filling: bool | msgspec.UnsetType = msgspec.UNSET
+    joined: tuple[ViewSource, ...] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def sources(self) -> tuple[ViewSource, ...]:
+        """The first table, whose times give the windows, and then the joined ones."""
+        return ViewSource(self.source_database, self.source_id, self.source_columns), *(self.joined or ())
+
+    @property
+    def source_ids(self) -> set[int]:
+        return {self.source_id, *(source.table_id for source in self.joined or ())}
+
+    def reads_column(self, table_id: int, column_id: int) -> bool:
+        return any(source.table_id == table_id and column_id in source.column_ids for source in self.sources)
+
+    def with_source_ids(self, new_id: Callable[[ViewSource], int], database: str | None = None) -> Derivation:
+        """Return the definition with other ids for its sources, which may also be in another `database`."""
+        first, *joined = (
+            msgspec.structs.replace(source, database=database or source.database, table_id=new_id(source))
+            for source in self.sources
+        )
+        fields = {"source_database": first.database, "source_id": first.table_id}
+        return msgspec.structs.replace(self, **fields, joined=tuple(joined) or msgspec.UNSET)
 
     @property
     def lookback(self) -> int:
@@ -402,7 +448,13 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
         """The ids of the tables that the query of a view names."""
         if self.query is not None:
             return {source.table_id for source in self.query.sources}
-        return set() if self.derivation is None else {self.derivation.source_id}
+        return set() if self.derivation is None else self.derivation.source_ids
+
+    def reads_column(self, table_id: int, column_id: int) -> bool:
+        """Return whether it is a view or an alert whose query names a column of a table."""
+        if self.query is not None:
+            return any(source.table_id == table_id and column_id in source.used_ids for source in self.query.sources)
+        return self.derivation is not None and self.derivation.reads_column(table_id, column_id)
 
     @property
     def owner(self) -> str | None:

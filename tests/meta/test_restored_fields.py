@@ -43,6 +43,7 @@ from iotdb_cluster.tables.catalog import (
     SavedQuery,
     TableColumn,
     TreeSource,
+    ViewSource,
 )
 from tests.support.meta_model import apply
 
@@ -87,7 +88,8 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Derivation": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling",
+    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling joined",
+    "ViewSource": "database table_id columns written_database written_name reach",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -131,6 +133,7 @@ ROLLUP = Derivation(
     max_age=600,
     renamed_columns=(("rate", 1),),
     is_filling=True,
+    joined=(ViewSource("plant", 2, (("price", 1),), "plant", "terms", 60),),
     alert=AlertRule(
         "pumps",
         60,

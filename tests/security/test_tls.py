@@ -248,7 +248,10 @@ def test_invalid_tls_files_fail_the_start_with_a_specific_error(
             {"internal_tls_certificate": files["certificate"]},
             "requires both internal_tls_certificate and internal_tls_ca",
         ),
-        ({**internal_keys(files), "internal_tls_ca": files["key"]}, f"internal_tls_ca={files['key']}: no certificates"),
+        (
+            {**internal_keys(files), "internal_tls_ca": files["key"]},
+            f"internal_tls_ca={files['key']}: expected well-formed",
+        ),
     ):
         run = script("start-node.sh", "-c", nodes.write(1, **keys).conf)
         assert run.returncode == 1

@@ -50,9 +50,9 @@ class MetadataRestore:
         self._backup = backup
         self._items = backup.export()
         databases = backup.tables.databases()
-        views = {view.id for view in backup.tables.derived_tables() if backup.tables.source_of(view)}
+        views = {view.id for view in backup.tables.derived_tables() if backup.tables.has_all_sources(view)}
         self._stopped_views = [
-            table.full_name for table in tables if table.id in views and backup.tables.source_of(table) is None
+            table.full_name for table in tables if table.id in views and not backup.tables.has_all_sources(table)
         ]
         if without_ttl:
             databases = [structs.replace(database, ttl_ms=None) for database in databases]

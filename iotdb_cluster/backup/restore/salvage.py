@@ -48,9 +48,13 @@ def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingDat
     """
     if (derivation := table.derivation) is None or not missing:
         return table
-    source, incomplete_paths = backup.tables.source_of(table), {item.path for item in missing}
-    if source is not None and any(item.path in incomplete_paths for item in source_databases(backup, source)):
-        derivation = structs.replace(derivation, source_id=NO_SOURCE)
+    incomplete_paths = {item.path for item in missing}
+    incomplete = {
+        source.id
+        for _, source in backup.tables.sources_of(table)
+        if any(item.path in incomplete_paths for item in source_databases(backup, source))
+    }
+    derivation = derivation.with_source_ids(lambda link: NO_SOURCE if link.table_id in incomplete else link.table_id)
     if derivation.alert:  # it has no windows, and a restored alert evaluates all rows again
         return structs.replace(table, derivation=derivation)
     own = [item for item in missing if item.path == table.storage_path and not item.is_schema]

@@ -123,9 +123,9 @@ class SelectiveRestore:
         """Return the materialized views without a source or owner that were restored, or whose source was."""
         state, stopped = self._node.meta.state, []
         for view in state.tables.derived_tables():
-            owner, old_source = view.derivation.owner if view.derivation else None, self._backup.tables.source_of(view)
-            is_affected = any(table.full_name in restored for table in (view, old_source) if table is not None)
-            if is_affected and (state.tables.source_of(view) is None or owner == NO_OWNER):
+            old_sources = (source for _, source in self._backup.tables.sources_of(view))
+            is_affected = any(table.full_name in restored for table in (view, *old_sources))
+            if is_affected and (not state.tables.has_all_sources(view) or view.owner == NO_OWNER):
                 stopped.append(view.full_name)
         return stopped
 

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.maintenance.freezing import (
     freeze_before_drop,
     freeze_erased_windows,
     source_databases,
+    view_cutoffs,
     without_erased_windows,
 )
 from iotdb_cluster.cluster.maintenance.scrub_duration import scrub_duration_findings
@@ -31,5 +32,6 @@ __all__ = [
     "lineages",
     "scrub_duration_findings",
     "source_databases",
+    "view_cutoffs",
     "without_erased_windows",
 ]

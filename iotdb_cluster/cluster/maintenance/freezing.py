@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from msgspec import UNSET
 
@@ -18,7 +18,7 @@ from iotdb_cluster.meta.derived_tables import with_expiry
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.schema.paths import join_path, split_path
-from iotdb_cluster.tables.catalog import Derivation, Table, TreeSource
+from iotdb_cluster.tables.catalog import Derivation, Table, TreeSource, ViewSource
 from iotdb_cluster.tables.changes import RecordExpiry
 from iotdb_cluster.tables.views import node_value
 
@@ -112,10 +112,19 @@ def stores_view(node: NodeContext, database_id: int) -> bool:
     return database is not None and any(table.storage_path == database.path for table in tables)
 
 
-def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:
+def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, ViewSource, Table]]:
     for view in state.tables.derived_tables():
-        if (source := state.tables.source_of(view)) is not None:
-            yield view, source
+        for link, source in state.tables.sources_of(view):
+            yield view, link, source
+
+
+def view_cutoffs(state: MetaState, derivation: Derivation, cutoffs_of: Callable[[Table], Cutoffs]) -> Cutoffs:
+    """Return the times before which a view lacks rows of any source, given the cutoffs of each."""
+    cutoffs = Cutoffs.uniform(INT64_MIN)
+    for link in derivation.sources:
+        if (source := state.tables.by_id(link.database, link.table_id)) is not None:
+            cutoffs |= link.view_cutoffs(cutoffs_of(source))
+    return cutoffs
 
 
 def _freezing_commands(view: Table, cutoffs: Cutoffs, *, keeps_rows: bool = False) -> Iterator[commands.Command]:
@@ -145,11 +154,11 @@ def unrecorded_expiry(
             unrecorded.append(database.id)
     if unrecorded:
         yield commands.RecordErasure(database_ids=unrecorded, clock_ms=now_ms)
-    for view, source in _views_with_sources(state):
+    for view, link, source in _views_with_sources(state):
         databases = source_databases(state, source)
         if any(database.id in database_ids for database in databases):
             ttls = SourceTtls.of_policies(source, [policy_of(database, now_ms) for database in databases])
-            yield from _freezing_commands(view, ttls.cutoffs(now_ms, precision))
+            yield from _freezing_commands(view, link.view_cutoffs(ttls.cutoffs(now_ms, precision)))
 
 
 def erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
@@ -168,14 +177,13 @@ def _past_erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
 
 def without_erased_windows(node: NodeContext, derivation: Derivation) -> Derivation:
     """Return a new definition in which the windows are frozen whose source rows expiry may have erased."""
-    source = node.meta.state.tables.by_id(derivation.source_database, derivation.source_id)
-    return derivation if source is None else with_expiry(derivation, _past_erased_cutoffs(node, source))
+    return with_expiry(derivation, view_cutoffs(node.meta.state, derivation, partial(_past_erased_cutoffs, node)))
 
 
 async def freeze_erased_windows(node: NodeContext, view: Table, deadline: Deadline) -> None:
     """Freeze the windows of a new view whose source rows were erased while it was being created."""
-    if (source := node.meta.state.tables.source_of(view)) is not None:
-        for command in _freezing_commands(view, _past_erased_cutoffs(node, source)):
+    if view.derivation is not None:
+        for command in _freezing_commands(view, without_erased_windows(node, view.derivation).expired):
             await node.meta.propose(command, deadline)
 
 
@@ -186,7 +194,7 @@ async def freeze_before_drop(node: NodeContext, dropped: Iterable[Table | Databa
     """
     state, precision = node.meta.state, node.settings.timestamp_precision
     paths = {item.storage_path if isinstance(item, Table) else item.path for item in dropped}
-    for view, source in list(_views_with_sources(state)):
+    for view, link, source in list(_views_with_sources(state)):
         if view.storage_path in paths or state.restoring:  # an incomplete restore has no history to protect
             continue
         databases = source_databases(state, source)
@@ -201,6 +209,6 @@ async def freeze_before_drop(node: NodeContext, dropped: Iterable[Table | Databa
             hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
         # A wrong clock must not freeze windows that lie in the future.
         latest = from_ms(node.clock.without_steps(state.grace, now_ms), precision)
-        cutoffs = Cutoffs({path: min(time, latest) for path, time in hidden.by_path.items()})
+        cutoffs = Cutoffs({path: min(time, latest) for path, time in link.view_cutoffs(hidden).by_path.items()})
         for command in _freezing_commands(view, cutoffs, keeps_rows=state.features.exact_undo):
             await node.meta.propose(command, deadline)

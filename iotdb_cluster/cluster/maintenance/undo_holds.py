@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.maintenance.freezing import source_databases
@@ -17,7 +17,7 @@ from iotdb_cluster.meta.undo_order import selections_of
 from iotdb_cluster.meta.undo_records import ChangedRows, UndoRecord, UndoState
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.meta.undo_views import interrupted_views, restorable_tables
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import Table, ViewSource
 
 EXTENSION_BITS = 4  # a held TTL changes in steps of at most an eighth, because each change repeats estimates
 
@@ -30,7 +30,7 @@ class ViewLineage(NamedTuple):
     """
 
     view: Table
-    source: Table
+    sources: tuple[Table, ...]
     view_ids: frozenset[int]
     reaches: dict[int, int]
 
@@ -42,26 +42,37 @@ class ViewLineage(NamedTuple):
         )
 
 
-def lineage_of(state: MetaState, view: Table, source_of: Callable[[Table], Table | None]) -> ViewLineage | None:
-    """Describe a materialized view or an alert, or return None if it has no source."""
+def lineage_of(state: MetaState, view: Table, tables: Mapping[int, Table] | None = None) -> ViewLineage | None:
+    """Describe a materialized view or an alert, or return None if `tables` or the catalog lack a source."""
+
+    def sources_of(reader: Table) -> list[tuple[ViewSource, Table]]:
+        if tables is None or reader.derivation is None:
+            return state.tables.sources_of(reader)
+        return [(link, tables[link.table_id]) for link in reader.derivation.sources if link.table_id in tables]
+
+    if len(sources := sources_of(view)) < max(1, len(view.source_ids)):
+        return None
     view_ids, reaches = set[int](), dict[int, int]()
-    reader, reach = view, 0
-    while reader.derivation and reader.id not in view_ids and (source := source_of(reader)):
-        view_ids.add(reader.id)
+    pending = [(view, 0, frozenset([view.id]))]  # with the views on the way, because dropped ones can form a cycle
+    visited: dict[int, int] = {}
+    while pending:
+        reader, reach, above = pending.pop()
+        if reader.derivation is None or visited.get(reader.id, -1) >= reach:
+            continue
+        visited[reader.id] = reach
         reach += 0 if reader.alert else 2 * (reader.derivation.longest_window + reader.derivation.lookback)
-        reaches |= {database.id: reach for database in source_databases(state, source)}
-        reader = source
-    source = source_of(view)
-    return None if source is None else ViewLineage(view, source, frozenset(view_ids), reaches)
+        for link, source in sources_of(reader):
+            view_ids.add(reader.id)
+            total = reach + (INT64_MAX - INT64_MIN if source.is_reference else link.reach)
+            reaches |= {item.id: max(total, reaches.get(item.id, 0)) for item in source_databases(state, source)}
+            if source.id not in above:
+                pending.append((source, total, above | {source.id}))
+    return ViewLineage(view, tuple(source for _, source in sources), frozenset(view_ids), reaches)
 
 
-def lineages(state: MetaState, tables: dict[int, Table]) -> list[ViewLineage]:
+def lineages(state: MetaState, tables: Mapping[int, Table]) -> list[ViewLineage]:
     """Describe the materialized views among `tables` whose sources are among them too, sources first."""
-
-    def source_of(view: Table) -> Table | None:
-        return tables.get(view.derivation.source_id) if view.derivation else None
-
-    found = (lineage_of(state, view, source_of) for view in tables.values() if view.derivation and not view.alert)
+    found = (lineage_of(state, view, tables) for view in tables.values() if view.has_windows)
     return sorted(filter(None, found), key=lambda lineage: (len(lineage.view_ids), lineage.view.id))
 
 
@@ -82,7 +93,7 @@ def _holds(state: MetaState) -> Iterator[tuple[int, _Hold]]:
     reaches: dict[int, dict[int, int]] = defaultdict(dict)  # by changed database, and by held one
     needed: dict[int, set[int]] = defaultdict(set)  # the held databases, by interrupted view
     for lineage in lineages(state, tables):
-        for database in source_databases(state, lineage.source):
+        for database in (item for source in lineage.sources for item in source_databases(state, source)):
             if state.ttl_policy(database).shortest is None:
                 continue
             for changed_id, reach in lineage.reaches.items():

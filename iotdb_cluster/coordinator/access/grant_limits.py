@@ -79,7 +79,7 @@ async def check_new_view(state: MetaState, change: DefineView | DefineDerivedTab
     if isinstance(change, DefineView):
         owner, source_ids = change.query.owner, {source.table_id for source in change.query.sources}
     else:
-        owner, source_ids = change.derivation.owner, {change.derivation.source_id}
+        owner, source_ids = change.derivation.owner, change.derivation.source_ids
     source_ids -= set() if old is None else old.source_ids
     sources = [scope_of(table) for table in state.tables.all_tables() if table.id in source_ids]
     # The view of a limited owner has only that owner's devices.

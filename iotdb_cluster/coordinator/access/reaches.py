@@ -132,16 +132,6 @@ def charted_series(chart: Chart) -> Iterator[Reach]:
         yield Reach({level: frozenset([node]) for level, node in nodes})
 
 
-def _reads_column(view: Table, source: Table, column_id: int) -> bool:
-    if view.derivation is not None:
-        return column_id in dict(view.derivation.source_columns).values()
-    return (
-        any(own.table_id == source.id and column_id in own.used_ids for own in view.query.sources)
-        if view.query
-        else False
-    )
-
-
 def views_over(
     source: Exposure,
     views: Mapping[int, Sequence[Table]],
@@ -153,7 +143,7 @@ def views_over(
     `views` are listed by the ids of their sources. `owners_reach` returns what a view's owner may read in its source.
     """
     for view in views.get(source.table.id, ()):
-        if column_id is not None and not _reads_column(view, source.table, column_id):
+        if column_id is not None and not view.reads_column(source.table.id, column_id):
             continue
         positions = {tag.id: position for position, tag in enumerate(source.table.tags)}
         column_ids = (

@@ -24,7 +24,7 @@ def restored_rows(node: NodeContext, binding: DerivedTableBinding) -> list[Selec
     """Return the rows of an alert's source that are coming back. An undo runs until the alert has evaluated them."""
     state, found = node.meta.state, []
     records = [record for record in state.undo.unfinished if record.state is UndoState.RUNNING]
-    if not records or (lineage := lineage_of(state, binding.table, state.tables.source_of)) is None:
+    if not records or (lineage := lineage_of(state, binding.table)) is None:
         return []
     for record in records:
         for selection in returning_rows(record):

@@ -16,7 +16,6 @@ from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unit
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
-from iotdb_cluster.coordinator.links.histories import source_tables
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable, send_declarations
 from iotdb_cluster.coordinator.links.overwrites import Overwrites
 from iotdb_cluster.coordinator.links.progress import LinkProgress
@@ -81,7 +80,7 @@ class TableBacklog:
 
     def _source_removals(self) -> list[Removal]:
         linked = self._others()
-        sources = source_tables(self._node.meta.state, self.declared.table)
+        sources = self._node.meta.state.tables.tables_below(self.declared.table)
         return [linked[source.id]._removal for source in sources if source.id in linked]
 
     def skip_rows(self) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from iotdb_cluster.cluster.maintenance import source_databases
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import Link
@@ -11,32 +9,27 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.tables.catalog import Table
 
 
-def source_tables(state: MetaState, table: Table) -> Iterator[Table]:
-    """Yield the tables and views from which a materialized view is computed, the direct source first."""
-    while table.derivation is not None and (source := state.tables.source_of(table)) is not None:
-        yield source
-        table = source
-
-
 def may_regain_source(state: MetaState, view: Table) -> bool:
     """Return whether a materialized view has stopped, and keeps its rows, because of a drop that can be undone."""
-    last = [view, *source_tables(state, view)][-1]
-    return last.derivation is not None and last.derivation.source_id in state.tables.revivable_ids
+    tables = view, *state.tables.tables_below(view)
+    missing = {key for table in tables for key in table.source_ids} - {table.id for table in tables}
+    return bool(missing) and all(key in state.tables.revivable_ids for key in missing)
 
 
 def view_sources(state: MetaState, view: Table) -> tuple[str, ...]:
     """Return a name for each thing whose loss can remove rows from a materialized view without a delete."""
     names: list[str] = []
-    for source in source_tables(state, view):
-        if view.derivation is None:
-            break
-        names += f"query {view.id}.{view.derivation.revision}", f"table {source.id}"
-        if source.view is not None:
-            readable = state.auth.readable(view.derivation.owner or state.auth.administrator, schema=False)
-            names += (f"privilege {pattern}" for pattern in (("all",) if readable is None else readable))
-            names += (f"database {database.id}" for database in source_databases(state, source))
-            names += (f"column {column.id}" for column in source.columns)
-        view = source
+    for reader in view, *state.tables.tables_below(view):
+        if reader.derivation is None or not (sources := state.tables.sources_of(reader)):
+            continue
+        names.append(f"query {reader.id}.{reader.derivation.revision}")
+        for _, source in sources:
+            names.append(f"table {source.id}")
+            if source.view is not None:
+                readable = state.auth.readable(reader.owner or state.auth.administrator, schema=False)
+                names += (f"privilege {pattern}" for pattern in (("all",) if readable is None else readable))
+                names += (f"database {database.id}" for database in source_databases(state, source))
+                names += (f"column {column.id}" for column in source.columns)
     return tuple(sorted(names))
 
 

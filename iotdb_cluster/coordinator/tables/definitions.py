@@ -258,7 +258,7 @@ def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
     if not isinstance(change, changes.DefineDerivedTable):
         return False
     old = node.meta.state.tables.get(change.database, change.table)
-    return old is None or (old.derivation is not None and old.derivation.source_id != change.derivation.source_id)
+    return old is None or (old.derivation is not None and old.source_ids != change.derivation.source_ids)
 
 
 def _dropped_tables(node: NodeContext, change: changes.AnyChange) -> list[Table]:

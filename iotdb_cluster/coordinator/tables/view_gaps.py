@@ -37,13 +37,16 @@ def gap_warning(node: NodeContext, access: TableAccess, table: Table, low: int, 
     """Return a warning if a table is a view, and it or one below it has a gap in the windows from `low` to `high`."""
     tables = node.meta.state.tables
     view = tables.by_id(table.database, table.id) if table.derivation and low <= high else None
-    while view is not None and view.derivation is not None and not view.alert:
+    pending = [] if view is None else [(view, low, high)]
+    while pending:
+        view, low, high = pending.pop()
+        if view.derivation is None or view.alert:
+            continue
         if intersect([gaps_of(node, view), ((low, high),)]):
             return WarningText(
                 f"The result may be incomplete, because {view_label(access, view)} lacks changes in some of the "
                 "selected windows. SHOW MATERIALIZED VIEWS lists these gaps, and says how to repair or accept them."
             )
-        first, last = view.derivation.windows[:2]
-        high += last - first  # the last window reaches that far into its source
-        view = tables.source_of(view)
+        first, last = view.derivation.windows[:2]  # the last window reaches that far into its sources
+        pending += ((source, low - link.reach, high + last - first) for link, source in tables.sources_of(view))
     return None

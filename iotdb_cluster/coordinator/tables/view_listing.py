@@ -120,12 +120,12 @@ def rollup_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each materialized view on which the user has some privilege."""
     state, rows = node.meta.state, list[Row]()
     for view, derivation, status in (yield from _with_statuses(access, are_alerts=False)):
-        source, frozen = state.tables.source_of(view), frozen_before(node, view)
+        sources, frozen = state.tables.sources_of(view), frozen_before(node, view)
         rows.append(
             (
                 view.database,
                 view.name,
-                None if source is None else source.full_name,
+                ", ".join(source.full_name for _, source in sources) or None,
                 _owner(node, derivation),
                 status.state,
                 status.lag_ms / 1000,

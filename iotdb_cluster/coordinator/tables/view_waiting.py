@@ -16,10 +16,7 @@ REFRESH_TIMEOUT_MS = DAY_MS  # unless the client sets one; a first fill can take
 
 def refresh_order(node: NodeContext, view: Table) -> list[Table]:
     """Return the materialized views that `view` is computed from, sources first, and then `view` itself."""
-    chain = [view]
-    while (source := node.meta.state.tables.source_of(chain[0])) is not None and source.derivation is not None:
-        chain.insert(0, source)
-    return chain
+    return [*(table for table in node.meta.state.tables.tables_below(view) if table.derivation is not None), view]
 
 
 def lacks_disk_space(failure: RefreshFailure) -> bool:

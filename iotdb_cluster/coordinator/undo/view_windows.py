@@ -86,7 +86,7 @@ class UndoneWindows:
 
     def _cutoffs(self, moment: Moment) -> ViewCutoffs:
         view = self._node.meta.state.tables.current(self._lineage.view)
-        return cutoffs_at(self._node, view, self._lineage.source, moment)
+        return cutoffs_at(self._node, view, self._lineage.sources, moment)
 
     def _cells(self, selections: Sequence[Selection]) -> _Cells:
         """Return the windows and groups that changes of these rows affect, apart from the next step of a counter."""

@@ -71,12 +71,12 @@ class UndoneViews:
         soon = Moment(state.applied, node.clock.wall_ms() + MARGIN_MS)
         for lineage in lineages(state, self._tables):
             times = ALL_TIME if self._interrupted & lineage.view_ids else lineage.reached_times(self._selections)
-            if times and times[0][0] < cutoffs_at(node, lineage.view, lineage.source, soon).all.latest:
+            if times and times[0][0] < cutoffs_at(node, lineage.view, lineage.sources, soon).all.latest:
                 yield lineage, times
 
     def _frozen_until(self, lineage: ViewLineage, later: Moment) -> Intervals:
         """Return the starts of the windows that have frozen between the statement and a later moment."""
-        at = partial(cutoffs_at, self._node, lineage.view, lineage.source)
+        at = partial(cutoffs_at, self._node, lineage.view, lineage.sources)
         return at(self._moment).all.until(at(later).all)
 
     def _drops_of(self, lineage: ViewLineage) -> Iterator[UndoRecord]:
@@ -84,7 +84,7 @@ class UndoneViews:
         state = self._node.meta.state
         # The last source is included, because it decides which databases of the tree matter.
         views = {key: self._tables[key] for key in lineage.view_ids}
-        sources = (self._tables.get(view.derivation.source_id) for view in views.values() if view.derivation)
+        sources = (self._tables.get(source_id) for view in views.values() for source_id in view.source_ids)
         tables = views | {source.id: source for source in filter(None, sources)}
         for other in reversed(state.undo.all()):
             is_drop = other.state is UndoState.AVAILABLE and not isinstance(other.subject, ChangedRows)
@@ -154,7 +154,7 @@ class UndoneViews:
         """Let the alerts evaluate the rows that are back while the undo runs, so that they do not report them again."""
         state = self._node.meta.state
         for alert in [view for view in state.tables.derived_tables() if view.alert]:
-            lineage = lineage_of(state, alert, state.tables.source_of)
+            lineage = lineage_of(state, alert)
             if lineage is not None and lineage.reached_times(returning_rows(self._record)):
                 try:
                     await self._await_refresh(alert)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -20,7 +21,7 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_cutoffs, source_cutoff
 from iotdb_cluster.coordinator.tables.view_listing import view_label
 from iotdb_cluster.coordinator.views.counter_probe import impossible_reading_warnings
 from iotdb_cluster.coordinator.views.health import current_time, time_text
@@ -108,19 +109,27 @@ class RollupStatements:
         derivation = Derivation(
             statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=()
         )
+        if plan.joined or plan.has_window_function:
+            if not node.meta.state.features.joined_views:
+                raise semantic_error(
+                    "a join or a window function in a materialized view needs this release on all nodes: "
+                    "finish the upgrade first"
+                )
+            derivation = structs.replace(derivation, joined=tuple(item.source for item in plan.joined) or UNSET)
         if plan.hold is not None:
             derivation = structs.replace(derivation, max_age=plan.hold.max_age)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
             self._check_replacement(old, derivation)
         if is_effective:
-            self._check_ttls(access, statement, old, plan.source, derivation)
+            self._check_ttls(access, statement, old, plan, derivation)
+            warnings += present(self._short_ttl_warning(plan))
         if node.meta.state.features.first_fills and _needs_fill(old, derivation):
             derivation = structs.replace(derivation, is_filling=True)
-        if old is not None and old.derivation is not None and old.derivation.source_id != plan.source.id:
+        if old is not None and old.derivation is not None and old.source_ids != derivation.source_ids:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
             cutoff = max(
-                shifted_cutoff(frozen_before(node, old), -derivation.lookback), hidden_before(node, plan.source)
+                shifted_cutoff(frozen_before(node, old), -derivation.lookback), hidden_cutoffs(node, derivation).latest
             )
             trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
             latest = max(old.derivation.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
@@ -138,7 +147,7 @@ class RollupStatements:
         if old is not None:
             warnings += present(await self._saved_queries.review_readers(old))
         elif (view := node.meta.state.tables.get(database, name)) is not None:
-            warnings += present(self._erasure_warning(view, plan.source))
+            warnings += present(self._erasure_warning(view, derivation))
         return Completion(EXECUTED, warnings=warnings) if warnings else None
 
     def _check_ttls(
@@ -146,18 +155,31 @@ class RollupStatements:
         access: TableAccess,
         statement: st.CreateMaterializedView,
         old: Table | None,
-        source: Table,
+        plan: RollupPlan,
         new: Derivation,
     ) -> None:
         """Refuse a TTL of the source or of the view that is too short for it, or for a view that reads it."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
-        check_source_ttls("this view", new, [source.ttl_ms, *SourceTtls.of(state, source).by_path.values()], precision)
+        for source in plan.source, *(item.table for item in plan.joined):
+            ttls_ms = [source.ttl_ms, *SourceTtls.of(state, source).by_path.values()]
+            check_source_ttls("this view", new, source.id, ttls_ms, precision)
         if statement.ttl_ms == changes.DEFAULT_TTL:
             return
         check_own_ttl(new, statement.ttl_ms, precision)
         for view in state.tables.derived_tables() if old else ():
-            if old and view.derivation and view.derivation.source_id == old.id and not view.alert:
-                check_source_ttls(view_label(access, view), view.derivation, [statement.ttl_ms], precision)
+            if old and view.derivation and old.id in view.source_ids and not view.alert:
+                check_source_ttls(view_label(access, view), view.derivation, old.id, [statement.ttl_ms], precision)
+
+    def _short_ttl_warning(self, plan: RollupPlan) -> WarningText | None:
+        """Return a warning if a joined table freezes the view's windows before its first table would."""
+        own_ms = math.inf if plan.source.ttl_ms is None else plan.source.ttl_ms
+        for table in (item.table for item in plan.joined):
+            if table.ttl_ms is not None and table.ttl_ms < own_ms:
+                return WarningText(
+                    f"The joined table {table.full_name} has a shorter TTL than the first one. The view leaves out "
+                    "the windows for which its rows have expired, and later rows no longer change such windows."
+                )
+        return None
 
     async def _with_orphans_frozen(
         self, call: StatementCall, old: Table, plan: RollupPlan, derivation: Derivation
@@ -169,12 +191,15 @@ class RollupStatements:
         if (
             old.derivation is None
             or old.derivation.windows != derivation.windows
-            or node.meta.state.tables.source_of(old)
+            or node.meta.state.tables.has_all_sources(old)
         ):
             return derivation, None
         current, last = plan.windows.bounds(current_time(node))
         first = plan.windows.first_start_from(shifted_cutoff(derivation.expired_before, derivation.lookback))
-        if (end := await OrphanSearch(self._services, call, old, plan).newest(first, last)) is None:
+        sources = (plan.source, *(item.table for item in plan.joined))
+        replaced = (source for source in sources if source.id not in old.source_ids and not source.is_reference)
+        ends = [await OrphanSearch(self._services, call, old, plan, source).newest(first, last) for source in replaced]
+        if (end := max((end for end in ends if end is not None), default=None)) is None:
             return derivation, None
         before = min(end + 1, current)
         current_loss = " The current window cannot be frozen, and loses the rows that the source lacks."
@@ -204,9 +229,9 @@ class RollupStatements:
             "A device's first reading in the source has no step, unless you insert the reading before it."
         )
 
-    def _erasure_warning(self, view: Table, source: Table) -> WarningText | None:
+    def _erasure_warning(self, view: Table, derivation: Derivation) -> WarningText | None:
         """Return a warning if a new view leaves out windows in which its source can show rows."""
-        if source_cutoff(self._node, view) <= hidden_before(self._node, source):
+        if source_cutoff(self._node, view) <= hidden_cutoffs(self._node, derivation).latest:
             return None
         cutoff = frozen_before(self._node, view)
         return WarningText(

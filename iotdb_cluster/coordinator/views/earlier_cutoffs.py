@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.maintenance import SourceTtls, erased_cutoffs, source_databases
@@ -25,8 +26,11 @@ def present_moment(node: NodeContext) -> Moment:
     return Moment(node.meta.state.applied, node.clock.wall_ms())
 
 
-def cutoffs_at(node: NodeContext, view: Table, source: Table, moment: Moment) -> ViewCutoffs:
-    """Return the cutoffs that a view had at a moment or at its later creation, as far as no rows were erased since."""
+def cutoffs_at(node: NodeContext, view: Table, sources: Sequence[Table], moment: Moment) -> ViewCutoffs:
+    """Return the cutoffs that a view had at a moment or at its later creation, as far as no rows were erased since.
+
+    `sources` are all those of its definition, in order.
+    """
     state, history = node.meta.state, node.meta.state.grace.history
     index, time_ms = max(moment, history.created.get(view.id, moment))
 
@@ -34,11 +38,14 @@ def cutoffs_at(node: NodeContext, view: Table, source: Table, moment: Moment) ->
         return history.ttls_since(index, database.id, state.ttl_policy(database))
 
     current = view.derivation.expired if view.derivation else Cutoffs.uniform(INT64_MIN)
-    stored = current & (history.cutoffs_since(index, view.id, current) | erased_cutoffs(node, source))
-    ttls = SourceTtls.of_policies(source, list(map(policy, source_databases(state, source))))
-    hidden = ttls.cutoffs(time_ms, node.settings.timestamp_precision)
-    if source.view is not None:
-        hidden |= Cutoffs.uniform(node.valid_from(time_ms, source.ttl_ms))
+    erased = hidden = Cutoffs.uniform(INT64_MIN)
+    for link, source in zip(view.derivation.sources if view.derivation else (), sources, strict=False):
+        erased |= link.view_cutoffs(erased_cutoffs(node, source))
+        ttls = SourceTtls.of_policies(source, list(map(policy, source_databases(state, source))))
+        hidden |= link.view_cutoffs(ttls.cutoffs(time_ms, node.settings.timestamp_precision))
+        if source.view is not None:
+            hidden |= Cutoffs.uniform(node.valid_from(time_ms, source.ttl_ms))
+    stored = current & (history.cutoffs_since(index, view.id, current) | erased)
     storage = state.table_storage(view.storage_path)
     own = Cutoffs.uniform(node.valid_from(time_ms, view.ttl_ms if storage is None else policy(storage).ttl_ms))
     lookback = view.derivation.lookback if view.derivation else 0

@@ -7,7 +7,7 @@ import math
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.common.time_ranges import intersect
+from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.views.changes import ViewChanges
@@ -27,7 +27,7 @@ MERGE_PAUSE_MS = HOUR_MS  # each merge writes a row for every device
 class FrozenReadings:
     """Defines, corrects and merges the last readings of one view. It does nothing unless the view has counters.
 
-    While it `is_behind`, the claim may have changes in frozen windows that have not been followed.
+    While it `has_work`, the claim may have changes in frozen windows that have not been followed.
     """
 
     def __init__(self, node: NodeContext, writer: SliceWriter, parts: SliceParts) -> None:
@@ -38,7 +38,7 @@ class FrozenReadings:
         self._followed: object = ()  # identifies the last claim whose extension has reached the trackers
         self._merged_before = INT64_MIN
         self._merge_due_ms = -math.inf
-        self.is_behind = writer.reads.last_readings is not None
+        self.has_work = writer.reads.last_readings is not None
 
     async def define(self) -> None:
         """Create, change or drop the table of last readings if the query needs that, and raise `RefreshSuperseded`."""
@@ -54,7 +54,7 @@ class FrozenReadings:
         writer, reads = self._writer, self._reads
         if reads.last_readings is None:
             return ViewChanges()
-        self.is_behind = True
+        self.has_work = True
         if (end := writer.frozen_before()) == INT64_MIN:
             return ViewChanges()
         frozen = ((INT64_MIN, end - 1),)
@@ -73,9 +73,9 @@ class FrozenReadings:
             times = await reads.dependent_times(((INT64_MIN, start - 1),), GroupScope(groups))
         return ViewChanges(times) if groups.is_all else ViewChanges((), (DeviceChange.of(times, selectors),))
 
-    def record_release(self, claim: ViewClaim) -> None:
+    async def record_release(self, claim: ViewClaim, _stale: Intervals) -> None:
         self._followed = claim.ids
-        self.is_behind = False
+        self.has_work = False
 
     async def merge(self) -> None:
         """Reduce the readings to one for each device in the windows that a longer TTL cannot unfreeze."""

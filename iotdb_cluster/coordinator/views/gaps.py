@@ -118,14 +118,15 @@ class MissedWindows:
             lost.append(await self._new_windows(dated, frozen_before(node, view)))
         if self._binding.derivation.lookback and (interruption.is_new_leader or interruption.was_stopped):
             lost.append(await self._unfinished_windows(changed))
-        await self._record(unite(lost))
+        await self.record(unite(lost))
 
     async def follow_inserts(self, claimed: Intervals, refreshed: Intervals) -> None:
         """Record the windows of claimed rows that are frozen, and remember the others until they are refreshed."""
         self._awaited_inserts = coarsen(subtract(unite([self._awaited_inserts, claimed]), refreshed), RANGES_MAX)
-        await self._record(self._in_frozen_rows(self._awaited_inserts))
+        await self.record(self._in_frozen_rows(self._awaited_inserts))
 
-    async def _record(self, times: Intervals) -> None:
+    async def record(self, times: Intervals) -> None:
+        """Add the windows of these times."""
         if times:
             await self.update(await self._node.world.workers.run(self._windows.covering, times, pool=Pool.LONG), ())
             self._awaited_inserts = subtract(self._awaited_inserts, times)
@@ -168,7 +169,4 @@ class MissedWindows:
 
     def _hidden(self, now_ms: int) -> Cutoffs:
         """Return the times before which the source's current TTLs freeze windows at `now_ms`."""
-        node, binding = self._node, self._binding
-        cutoffs = binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
-        cutoffs |= Cutoffs.uniform(node.valid_from(now_ms, binding.source.ttl_ms))
-        return cutoffs.shifted(binding.derivation.lookback)
+        return self._binding.hidden_cutoffs(self._node, now_ms).shifted(self._binding.derivation.lookback)

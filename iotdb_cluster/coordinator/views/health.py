@@ -5,14 +5,13 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
-from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS, from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import Intervals
-from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_cutoffs
 from iotdb_cluster.coordinator.tables.view_gaps import frozen_gaps, stalled_windows
 from iotdb_cluster.tables.catalog import Table
 
@@ -64,12 +63,10 @@ def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> b
     A short TTL on some devices of the tree does not count, because the view still follows the others.
     """
     now, cutoff = current_time(node), frozen_before(node, view)
-    source = node.meta.state.tables.source_of(view)
-    if view.derivation is None or source is None or windows is None or not now - windows.length < cutoff <= now:
+    has_sources = node.meta.state.tables.has_all_sources(view)
+    if view.derivation is None or not has_sources or windows is None or not now - windows.length < cutoff <= now:
         return cutoff > now
-    start, now_ms = windows.bounds(now)[0] - view.derivation.lookback, node.world.clock.wall_ms()
-    hidden = SourceTtls.of(node.meta.state, source).cutoffs(now_ms, node.settings.timestamp_precision)
-    hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
+    start, hidden = windows.bounds(now)[0] - view.derivation.lookback, hidden_cutoffs(node, view.derivation)
     return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.derivation.expired)
 
 

@@ -219,10 +219,10 @@ class DerivedTableJobs:
     async def _attempt(self, progress: RefreshProgress, number: int) -> RefreshFailure | None:
         """Run one refresh and schedule the next. Return its failure, if any."""
         began_ms, upstream = self._clock.monotonic_ms(), self._upstream(progress)
-        current_ms = self._clock.wall_ms() if upstream is None else upstream.current_ms
+        current_ms = min((other.current_ms for other in upstream), default=self._clock.wall_ms())
         progress.due_ms, progress.rest = began_ms + ROUND_MS_MIN, None
-        source_id = progress.table.derivation and progress.table.derivation.source_id
-        has_whole_source = upstream is None or not is_filling(self._node.meta.state, upstream.table)
+        source_ids = progress.table.source_ids
+        has_whole_sources = not any(is_filling(self._node.meta.state, other.table) for other in upstream)
         try:
             refresher = await self._refresher(progress)
             began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
@@ -244,7 +244,7 @@ class DerivedTableJobs:
         progress.was_stopped = False
         if result.has_present:
             progress.unjudged = result.unjudged
-            if upstream is None or self._clock.wall_ms() - (upstream.attempted_ms or current_ms) < LATE_MS:
+            if all(self._clock.wall_ms() - (other.attempted_ms or current_ms) < LATE_MS for other in upstream):
                 progress.timely_ms = self._clock.monotonic_ms()
         if result.is_complete:
             progress.attempted_ms = current_ms
@@ -252,17 +252,17 @@ class DerivedTableJobs:
                 progress.erased_before = progress.table.derivation.expired.earliest
             now_ms = self._clock.monotonic_ms()
             progress.due_ms = now_ms + self._pause_ms(refresher, result, now_ms - began_ms)
-            if progress.table.alert and upstream is None:
+            if progress.table.alert and not upstream:
                 self._align(progress, now_ms)
         for downstream in self.progress.values():
-            if self._upstream(downstream) is progress:  # otherwise the pauses along a chain would add up
+            if progress.table.id in downstream.table.source_ids:  # otherwise the pauses along a chain would add up
                 downstream.prompted = self._begun + 1
         if result.window_error is not None:
             return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
-            progress.rest = result.rest if upstream is None else None
-            if has_whole_source and refresher.binding.derivation.source_id == source_id:
+            progress.rest = None if upstream else result.rest
+            if has_whole_sources and refresher.binding.derivation.source_ids == source_ids:
                 progress.filled_revision = refresher.binding.derivation.revision
         return None
 
@@ -301,9 +301,9 @@ class DerivedTableJobs:
             progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None, progress.erased_before
         )
 
-    def _upstream(self, progress: RefreshProgress) -> RefreshProgress | None:
-        """Return the progress of a view's source, if that is a materialized view too."""
-        return self.progress.get(progress.table.derivation.source_id) if progress.table.derivation else None
+    def _upstream(self, progress: RefreshProgress) -> list[RefreshProgress]:
+        """Return the progress of those sources of a view that are materialized views too."""
+        return [self.progress[key] for key in sorted(progress.table.source_ids) if key in self.progress]
 
     def refreshed_windows(self, view_id: int) -> tuple[RollupWindows, int] | None:
         """Return the windows of a view, and the Unix time before which it has attempted all changes, if known."""
@@ -343,6 +343,9 @@ class DerivedTableJobs:
         window_ms = reach / PER_MS[self._node.settings.timestamp_precision]
         ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
         margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
+        for item in refresher.binding.joined:
+            needed_ms = window_ms + item.link.reach / PER_MS[self._node.settings.timestamp_precision]
+            margins_ms += [item.ttl_ms - needed_ms] if item.ttl_ms is not None and item.ttl_ms > needed_ms else []
         return min([math.inf, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
 
     async def _record(self, progress: RefreshProgress) -> None:
@@ -428,8 +431,7 @@ class DerivedTableJobs:
         windows = None if progress.refresher is None else progress.refresher.windows
         if view is not None and not view.alert and (defect := find_defect(self._node, view, windows)):
             return defect
-        upstream = self._upstream(progress)
-        if upstream is None or (defect := self._defect(upstream)) is None:
+        if (defect := next(filter(None, map(self._defect, self._upstream(progress))), None)) is None:
             return None
         return defect._replace(message=f"its source is {defect.state}: repair that materialized view")
 
@@ -437,14 +439,16 @@ class DerivedTableJobs:
         """Return whether a view, or one from which it is computed, has an error that needs a user's action."""
         if progress is None:
             return False
-        return bool(progress.failure and progress.failure.is_lasting) or self._is_failing(self._upstream(progress))
+        return bool(progress.failure and progress.failure.is_lasting) or any(
+            map(self._is_failing, self._upstream(progress))
+        )
 
     def has_lasting_error(self, view_id: int) -> bool:
         return self._is_failing(self.progress.get(view_id))
 
     def hindrance(self, progress: RefreshProgress) -> str | None:
         """Return why a view or an alert misses new rows, apart from an error of its own."""
-        if self._is_failing(self._upstream(progress)):
+        if any(map(self._is_failing, self._upstream(progress))):
             return SOURCE_FAILS
         is_late = progress.table.alert and self._clock.monotonic_ms() - progress.timely_ms >= LATE_MS
         return LATE if is_late and self._services.scheduler.is_active else None

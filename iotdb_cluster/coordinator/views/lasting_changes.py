@@ -15,7 +15,7 @@ from iotdb_cluster.table_sql.views.scopes import GroupScope
 
 
 class LastingChanges:
-    """Extends the claims of one view. It does nothing unless the view has HOLD.
+    """The dependency of a view on earlier rows and on the clock. It does nothing unless the view has HOLD.
 
     The `unfinished` times, from the current window on, are never released. The trackers thus tell any later leader
     from where time has passed.
@@ -27,8 +27,11 @@ class LastingChanges:
         self._extended: object = ()  # identifies the last claim whose extension has reached the trackers
         self.unfinished: Intervals = ()
 
+    @property
+    def has_work(self) -> bool:
+        return self._reads.plan.hold is not None  # time has passed
+
     async def extension(self, claim: ViewClaim, relabeled: ViewChanges) -> ViewChanges:
-        """Return the further windows that a refresh must compute. Call this before it reads any rows."""
         node, reads = self._node, self._reads
         if reads.plan.hold is None:
             return ViewChanges()
@@ -46,5 +49,5 @@ class LastingChanges:
         common = unite([await reads.dependent_times(changes.common), passed, self.unfinished])
         return ViewChanges(common, tuple(by_device))
 
-    def record_release(self, claim: ViewClaim) -> None:
+    async def record_release(self, claim: ViewClaim, _stale: Intervals) -> None:
         self._extended = claim.ids

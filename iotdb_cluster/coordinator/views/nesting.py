@@ -10,28 +10,33 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
-from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, with_query_names
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, query_lookup
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import Derivation, Table
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.saved_queries import expand_view
 
 VIEWS_NAMED_MAX = 5  # in a finding
 
 
+def _lookup(state: MetaState, view: Table, derivation: Derivation) -> Callable[[str | None, str], Table]:
+    if not state.tables.has_all_sources(view):
+        raise RefreshStopped("its source was dropped")
+    return query_lookup(derivation, [source for _, source in state.tables.sources_of(view)])
+
+
 def _crossing(state: MetaState, query: str, times: ParseContext, lookup: Callable[[str | None, str], Table]) -> str:
     from iotdb_cluster.table_sql.views.nesting import Definition, describe_crossing
 
     def definition_of(view: Table) -> Definition:
-        source = state.tables.source_of(view)
-        if source is None or view.derivation is None:
+        if view.derivation is None:
             raise RefreshStopped("its source was dropped")
-        bound = with_query_names(source, view.derivation)
-        return Definition(view.derivation.query, replace(times, zone=zone_info(view.derivation.zone)), lambda *_: bound)
+        own_times = replace(times, zone=zone_info(view.derivation.zone))
+        return Definition(view.derivation.query, own_times, _lookup(state, view, view.derivation))
 
     return describe_crossing(Definition(query, times, lookup), definition_of)
 
@@ -54,11 +59,8 @@ def _splits_windows(state: MetaState, view: Table, times: ParseContext, replacem
         if view.derivation is None:
             expanded = expand_view(view, find, lambda *_: state.auth.administrator, zone_info)
             return bool(_crossing(state, "SELECT * FROM saved", times, lambda *_: expanded))
-        if (source := state.tables.source_of(view)) is None:
-            return False
-        bound = with_query_names(source, view.derivation)
         times = replace(times, zone=zone_info(view.derivation.zone))
-        return bool(_crossing(state, view.derivation.query, times, lambda *_: bound))
+        return bool(_crossing(state, view.derivation.query, times, _lookup(state, view, view.derivation)))
     except CallerError:  # it cannot run at all, which its status or its next query reports
         return False
 
@@ -138,7 +140,7 @@ def _definitions(state: MetaState, view: Table) -> Hashable:
         sources = (
             [state.tables.by_id(item.database, item.table_id) for item in table.query.sources] if table.query else []
         )
-        for source in filter(None, [*sources, state.tables.source_of(table)]):
+        for source in filter(None, [*sources, *(source for _, source in state.tables.sources_of(table))]):
             if source.id not in below:
                 below[source.id] = source
                 pending.append(source)

@@ -62,7 +62,9 @@ class OpenWindows:
         self._windows = plan.windows
         self._labels = labels
         self._time_column = [column.category for column in plan.columns].index(Category.TIME)
-        self._is_enabled = plan.is_window_local and plan.windows.length >= self._units(WINDOW_MS_MIN)
+        self._is_enabled = (
+            plan.is_window_local and not plan.joined and plan.windows.length >= self._units(WINDOW_MS_MIN)
+        )
         self._open: dict[tuple[int, int], _OpenWindow] = {}
         self._newest: tuple[int, int] | None = None  # of the windows that changed before the last claim
         self._misses: list[tuple[float, int]] = []  # the last two times that most rows were late, and their delays

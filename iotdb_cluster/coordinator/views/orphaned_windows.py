@@ -24,17 +24,22 @@ COMPARED_CELLS_MAX = 20_000  # of the windows' grid, in one pair of queries
 
 
 class OrphanSearch:
-    """Compares the windows in which a `view` has rows with those in which the source of a new `plan` has."""
+    """Compares the windows in which a `view` has rows with those in which a `source` of a new `plan` has."""
 
-    def __init__(self, services: RefreshServices, call: StatementCall, view: Table, plan: RollupPlan) -> None:
+    def __init__(
+        self, services: RefreshServices, call: StatementCall, view: Table, plan: RollupPlan, source: Table
+    ) -> None:
         self._services = services
         self._call = call
         self._view = view
         self._plan = plan
+        self._source = source
+        reaches = (item.source.reach for item in plan.joined if item.table.id == source.id)
+        self._lookback = plan.hold.max_age if plan.hold else max(reaches, default=0)
 
     async def newest(self, low: int, high: int) -> int | None:
         """Return the end of the last window in [low, high] that has rows in the view, but none in the new source."""
-        windows, lookback = self._plan.windows, self._plan.hold.max_age if self._plan.hold else 0
+        windows, lookback = self._plan.windows, self._lookback
         width, origin = windows.grid
         node = self._services.node
         cells = f"SELECT date_bin({width}{node.settings.timestamp_precision}, {{}}, {origin}) FROM t GROUP BY 1"
@@ -48,7 +53,7 @@ class OrphanSearch:
             _, high = windows.bounds(newest.item(0))
             start = max(low, windows.bounds(max(INT64_MIN, high - COMPARED_CELLS_MAX * width))[0])
             stored = await self._times(self._view, cells, start, high)
-            in_source = await self._times(self._plan.source, cells, max(INT64_MIN, start - lookback), high)
+            in_source = await self._times(self._source, cells, max(INT64_MIN, start - lookback), high)
             if (end := await node.world.workers.run(last_orphan, stored, in_source, pool=Pool.LONG)) is not None:
                 return end
             high = start - 1

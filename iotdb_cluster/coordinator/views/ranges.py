@@ -83,6 +83,8 @@ class RangeRefresher:
         databases = (*binding.databases, binding.storage_id)
         extent = min(item.low for item in ranges), max(item.high for item in ranges)
         await confirm_databases(self._node, databases, *extent)
+        for bound, joined in zip(binding.joined, self._writer.reads.plan.joined, strict=True):
+            await confirm_databases(self._node, [bound.database_id], *joined.read_range(*extent))
 
         phase = _Phase(self._node.deadline(PHASE_MS), result, is_retry)
         for item in sorted(ranges, key=lambda item: item.high - item.low):

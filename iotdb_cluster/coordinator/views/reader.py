@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 from msgspec import structs
@@ -19,8 +20,15 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.scans.interface import BatchCursor, DeviceFilter, DeviceList, ListForm, TableScan
 
 
+class ViewJoins(NamedTuple):
+    """Resolves the names in a view's query. `keys` has, by joined table, the tags that equal keys of the view."""
+
+    lookup: Callable[[str | None, str], Table]
+    keys: Mapping[int, Mapping[int, TableColumn]]
+
+
 class ScopedReader(ClusterTableReader):
-    """A reader that resolves any name to one table. `bind_derived_table` has checked the privileges on it.
+    """A reader of one table, and of any that a view joins. `bind_derived_table` has checked the privileges on them.
 
     It lists only the devices in `scope`. `keys` has the table's column for each label that is a key of the view.
     If it `ignores_ttls`, it also reads the rows that have expired but are not erased yet.
@@ -28,6 +36,7 @@ class ScopedReader(ClusterTableReader):
 
     reads_unfilled_views = True
     ignores_ttls = False
+    joins: ViewJoins | None = None
 
     def __init__(
         self,
@@ -46,6 +55,8 @@ class ScopedReader(ClusterTableReader):
         self._settlement = settlement
 
     def table(self, database: str | None, name: str) -> Table:
+        if self.joins is not None:
+            return self.joins.lookup(database, name)
         return structs.replace(self._table, database=database or self._table.database, name=name.lower())
 
     def scan(self, request: TableScan) -> BatchCursor:
@@ -63,17 +74,20 @@ class ScopedReader(ClusterTableReader):
         if self._settlement is not None:  # states are kept by device, and dropped by tags
             columns = {*wanted.columns, *(tag.name for tag in table.tags)}
             wanted = replace(wanted, columns=columns, short_form=ListForm.COMPLETE)
-        if self._scope.is_all:
+        keys = self._keys if self.joins is None else self.joins.keys.get(table.id, self._keys)
+        if self._scope.is_all or (self._keys and not keys):
             return (yield from super().devices(table, wanted))
 
         tags = dict(wanted.tags)
-        for label, column in self._keys.items():
+        for label, column in keys.items():
             if column.category is Category.TAG and (values := self._scope.chosen.values_of(label)):
                 tags[column.name] = values
-        columns = {*wanted.columns, *(column.name for column in self._keys.values())}
+        columns = {*wanted.columns, *(column.name for column in keys.values())}
         wanted = replace(wanted, tags=tags, columns=columns, short_form=ListForm.COMPLETE)
         listed = yield from super().devices(table, wanted)
+        if len(keys) < len(self._keys):  # a joined device can match rows of several groups
+            return listed
 
-        labels = {label: listed.labels[column.name] for label, column in self._keys.items()}
+        labels = {label: listed.labels[column.name] for label, column in keys.items()}
         is_inside = self._scope.matches(labels, len(listed))
         return listed if is_inside.all() else listed.take(np.flatnonzero(is_inside))

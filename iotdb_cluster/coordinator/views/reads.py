@@ -14,23 +14,29 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PATH_CHARS_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
-from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, check_result_types
+from iotdb_cluster.coordinator.tables.view_binding import (
+    DerivedTableBinding,
+    check_result_types,
+    query_lookup,
+    unsafe_query,
+)
 from iotdb_cluster.coordinator.views.counter_readers import CounterSourceReader, LastReadingsReader
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
-from iotdb_cluster.coordinator.views.reader import ScopedReader
+from iotdb_cluster.coordinator.views.reader import ScopedReader, ViewJoins
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.handler import ResultSet, Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
@@ -47,8 +53,9 @@ from iotdb_cluster.table_sql.views.counters import (
 )
 from iotdb_cluster.table_sql.views.differences import RowDifferences
 from iotdb_cluster.table_sql.views.held import ViewHold, without_silent_windows
+from iotdb_cluster.table_sql.views.joins import JoinedTable, JoinMargins
 from iotdb_cluster.table_sql.views.last_readings import LastReadings, is_defined_for
-from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels, keys_of
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, EVERYTHING, GroupScope, LabelChoice, ViewLabels, keys_of
 from iotdb_cluster.table_sql.views.settled_scans import Settlement
 from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.catalog import Table, TableColumn
@@ -89,8 +96,12 @@ class RollupReads:
             0, binding.owner, binding.derivation.zone, client, CURRENT_DIALECT, tables=True, database=database
         )
         times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
-        reader = ScopedReader(node, self._session, 0, binding.source, {}, ALL_GROUPS)
-        self.plan = plan_rollup(binding.derivation.query, times, reader.table)
+        lookup = query_lookup(binding.derivation, binding.sources)
+        try:
+            self.plan = plan_rollup(binding.derivation.query, times, lookup)
+        except CallerError as error:
+            raise unsafe_query(error) if binding.joined else error from None
+        self._joins = ViewJoins(lookup, {item.table.id: self._equal_tags(item) for item in self.plan.joined})
         check_result_types(binding, self.plan.columns)
         hidden: tuple[TableColumn, ...] = HIDDEN_COLUMNS if self.plan.counters else ()
         self.last_readings: LastReadings | None = None
@@ -112,6 +123,11 @@ class RollupReads:
         by_id = {column.id: column for column in table.columns}
         return {label: by_id[label] for label in self.plan.key_columns}
 
+    def _equal_tags(self, joined: JoinedTable) -> dict[int, TableColumn]:
+        """Return a joined table's tag for those labels that are keys, in their order."""
+        tags = {joined.equal_labels.get(tag.id): tag for tag in joined.table.tags}
+        return {label: tags[label] for label in self.plan.key_columns if label in tags}
+
     def _reader(
         self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS, settlement: Settlement | None = None
     ) -> ScopedReader:
@@ -123,7 +139,17 @@ class RollupReads:
             )
         reader = ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
         reader.ignores_ttls = self.ignores_ttls
+        if self.plan.joined and table is self._binding.source:
+            reader.joins = self._joins
         return reader
+
+    async def query_devices(self, text: str, table: Table, scope: GroupScope) -> ResultSet:
+        """Run a query on all times of those devices of a table whose tags are in a scope."""
+
+        def reader_at(now_ms: int) -> ScopedReader:
+            return ScopedReader(self._node, self._session, now_ms, table, {tag.id: tag for tag in table.tags}, scope)
+
+        return await self._queries.execute_in_range(self._call(text), reader_at, (INT64_MIN, INT64_MAX))
 
     async def computed_rows(
         self,
@@ -139,6 +165,8 @@ class RollupReads:
         `cutoffs_at` returns the cutoffs at a wall-clock time. With it, steps can begin at the kept frozen readings.
         """
         extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
+        if self.plan.joined:
+            extension = JoinMargins(tuple(item.margins for item in self.plan.joined))
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
                 lookbacks = await self._nan_gaps(counters, searched, scope).lookbacks(low, high)
@@ -292,26 +320,46 @@ class RollupReads:
         """Return the time of the view's last row up to `high`, or None if it has none."""
         return max(await self._edge(self._binding.table, INT64_MIN, high, newest=True), default=None)
 
-    async def stored_extent(self, low: int, high: int) -> Intervals:
-        """Return the time range from the view's first to its last row in [low, high]."""
-        return await self._extent(structs.replace(self._binding.table, ttl_ms=None), low, high)
+    async def stored_extent(self, low: int, high: int, groups: LabelChoice = EVERYTHING) -> Intervals:
+        """Return the time range from the first to the last row that some groups of the view have in [low, high]."""
+        return await self._extent(structs.replace(self._binding.table, ttl_ms=None), low, high, chosen=groups)
+
+    async def has_source_rows(self, low: int, high: int, devices: LabelChoice) -> bool:
+        """Return whether some devices of the source have a row in [low, high]."""
+        return bool(await self._edge(self._binding.source, low, high, chosen=devices))
 
     async def source_extent(self, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
         """Return the time range from the source's first to its last row in [low, high], of some or of all devices."""
         return await self._extent(self._binding.source, low, high, devices)
 
-    async def _extent(self, table: Table, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
-        edge = partial(self._edge, table, low, high, devices)
+    async def _extent(
+        self, table: Table, low: int, high: int, devices: Collection[str] = (), chosen: LabelChoice = EVERYTHING
+    ) -> Intervals:
+        edge = partial(self._edge, table, low, high, devices, chosen=chosen)
         times = await edge() + await edge(newest=True)
         return ((min(times), max(times)),) if times else ()
 
     async def _edge(
-        self, table: Table, low: int, high: int, only: Collection[str] = (), *, newest: bool = False
+        self,
+        table: Table,
+        low: int,
+        high: int,
+        only: Collection[str] = (),
+        *,
+        chosen: LabelChoice = EVERYTHING,
+        newest: bool = False,
     ) -> list[int]:
-        """Return the time of the oldest or newest row in a range, or an empty list. `only` selects devices."""
+        """Return the time of the oldest or newest row in a range, or an empty list.
+
+        Devices are selected by their paths with `only`, and by any labels of the source with `chosen`.
+        """
 
         def steps(now_ms: int) -> Steps[list[int]]:
             reader = self._reader(table, now_ms)
+            if not chosen.is_all:
+                labels = {column.id: column for column in (*table.tags, *table.attributes)}
+                keys = self._key_columns(table) if table.id == self.view.id else labels
+                reader = ScopedReader(self._node, self._session, now_ms, table, keys, GroupScope(chosen))
             unexpired = structs.replace(table, ttl_ms=None) if only else table  # a longer TTL can reveal their rows
             short_form = ListForm.COMPLETE if only else ListForm.MERGED
             devices = yield from reader.devices(unexpired, DeviceFilter({}, (), low, high, short_form))

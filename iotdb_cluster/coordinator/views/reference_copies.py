@@ -41,7 +41,8 @@ class ReferenceCopy:
         self._table = table = structs.replace(table, columns=named, kind=TableKind.MEASURED)
         compared = (column for column in (*table.fields, table.time) if column.id in value_ids)
         self._columns = table.time, *table.tags, *compared
-        self._labels = ViewLabels(table, structs.replace(table, id=0), {})
+        self._labels = ViewLabels.of_devices(table)
+        self._is_too_large = False
         self._key = object()  # all views share the cache
 
     @property
@@ -53,9 +54,10 @@ class ReferenceCopy:
         self._services.states.pop(self._key)
 
     async def load(self) -> None:
-        """Read the whole table."""
+        """Read the whole table, unless it has been found too large."""
         self.close()
-        self._keep(await self._read(EVERYTHING))
+        if not self._is_too_large:
+            self._keep(await self._read(EVERYTHING))
 
     async def update(self, changes: ViewChanges) -> FactDifferences | None:
         """Read the changed keys again, and return how they differ. Return None if there is no copy to compare."""
@@ -80,7 +82,8 @@ class ReferenceCopy:
 
     def _keep(self, rows: pa.Table | None) -> None:
         self.close()
-        if rows is not None and rows.nbytes <= COPY_BYTES_MAX:
+        self._is_too_large = rows is None or rows.nbytes > COPY_BYTES_MAX
+        if rows is not None and not self._is_too_large:
             self._services.states.put(self._key, rows, rows.nbytes)
 
     async def _read(self, keys: LabelChoice) -> pa.Table | None:

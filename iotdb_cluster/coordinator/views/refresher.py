@@ -7,14 +7,16 @@ from collections import Counter
 from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
 from iotdb_cluster.coordinator.views.changes import StaleRange, ViewChanges, clipped, stale_ranges
+from iotdb_cluster.coordinator.views.dependencies import ChangedAttributes, Dependency
 from iotdb_cluster.coordinator.views.frozen_readings import FrozenReadings
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.coordinator.views.health import current_time
+from iotdb_cluster.coordinator.views.joined_changes import JoinedChanges
 from iotdb_cluster.coordinator.views.lasting_changes import LastingChanges
 from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
@@ -54,6 +56,13 @@ class ViewRefresher:
         self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, version)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
         self._missed = MissedWindows(node, binding, self.windows, self._reads)
+        self._joined = JoinedChanges(services, self._writer, self._trackers, self._missed)
+        self._dependencies: tuple[Dependency, ...] = (
+            ChangedAttributes(self._reads),
+            self._joined,
+            self._lasting,
+            self._frozen,
+        )
         self._outstanding: Intervals = ()  # the windows that the last refresh has listed as missed if it failed
         self._searched_suspects: Intervals = ()
         self._followed: object = None  # identifies the last claim whose changes have reached what is kept in memory
@@ -65,6 +74,7 @@ class ViewRefresher:
 
     def close(self) -> None:
         self._writer.open_windows.close()
+        self._joined.close()
 
     async def refresh(self, interruption: Interruption) -> RefreshResult:
         """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
@@ -76,7 +86,8 @@ class ViewRefresher:
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
         await self._missed.record_frozen_changes(trackers, interruption)
-        claim = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else None
+        has_work = self._has_work(trackers, len(responses))
+        claim = await self._trackers.claim(self._tracked, self._joined.tracked) if has_work else None
         if claim is not None:
             await self._missed.follow_inserts(claim.inserts, ())
         if claim is not None and intersect([claim.changes.times, self._searched_suspects]):
@@ -104,10 +115,10 @@ class ViewRefresher:
             bool(intersect([changed, self._changeable()]))
             or any(tracker.pending for tracker in trackers)  # also if frozen, to count them as missed only once
             or bool(self._missed.computable())
-            or self._plan.hold is not None  # time has passed
-            or self._frozen.is_behind
+            or any(dependency.has_work for dependency in self._dependencies)
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
+            or any(item.joined_sources != self._joined.tracked or item.has_joined_changes for item in trackers)
         )
 
     def _changeable(self) -> Intervals:
@@ -121,13 +132,6 @@ class ViewRefresher:
     async def _stale_ranges(self, changes: ViewChanges) -> list[StaleRange]:
         arguments = changes, self._changeable(), self.windows, self._reads.labels
         return await self._node.world.workers.run(stale_ranges, *arguments, pool=Pool.LONG)
-
-    async def _relabeled_rows(self, claim: ViewClaim) -> ViewChanges:
-        """Return the rows of the devices whose attributes have changed."""
-        if not (devices := claim.relabeled):
-            return ViewChanges()
-        extent = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices)
-        return ViewChanges((), (DeviceChange.of(extent, devices),))
 
     async def _claimed_changes(self, claim: ViewClaim) -> ViewChanges:
         """Return the changes of a claim. If attributes decide the groups of written rows, look these up."""
@@ -171,7 +175,7 @@ class ViewRefresher:
         by_device = (structs.replace(cause, times=unite(reached[id(cause)])) for cause in changes.by_device)
         return ViewChanges(common, tuple(by_device))
 
-    async def _follow(self, claim: ViewClaim, relabeled: ViewChanges) -> None:
+    async def _follow(self, claim: ViewClaim, derived: ViewChanges) -> None:
         """Apply the new changes to what earlier refreshes have left in memory, or drop that if any may be unknown."""
         parts = self._ranges.parts
         losses = self._node.meta.state.losses[-1:]
@@ -179,20 +183,20 @@ class ViewRefresher:
             parts.unfinished.clear()
             self._writer.open_windows.drop_states()
         if claim.replaced_ids is not None:
-            await self._writer.open_windows.follow(claim.new_changes | relabeled)
+            await self._writer.open_windows.follow(claim.new_changes | derived)
         parts.may_pause = claim.replaced_ids is not None
         parts.keep_only(claim.changes.times, self._writer.first_unfrozen())
         if parts.unfinished:
-            new = claim.new_changes | relabeled
+            new = claim.new_changes | derived
             parts.add_changes(await self._stale_ranges(new | await self._consequences(new)))
         self._followed = claim.ids, losses
 
     # --- the work -----------------------------------------------------------------------------------------------------
 
     async def _refresh_claim(self, claim: ViewClaim, new: Intervals, result: RefreshResult) -> None:
-        derived = await self._relabeled_rows(claim)
-        derived |= await self._lasting.extension(claim, derived)
-        derived |= await self._frozen.extension(claim, derived)
+        derived = ViewChanges()
+        for dependency in self._dependencies:
+            derived |= await dependency.extension(claim, derived)
         await self._follow(claim, derived)
         unfrozen = self._missed.unfrozen()
         untracked = await self._untracked_windows(claim)
@@ -202,7 +206,8 @@ class ViewRefresher:
             derived |= await self._consequences(changes | derived)
         changes |= derived
         stale = await self._stale_ranges(changes)
-        outstanding = intersect([unite([((item.low, item.high),) for item in stale]), unfrozen])
+        stale_times = unite([((item.low, item.high),) for item in stale])
+        outstanding = intersect([stale_times, unfrozen])
         self._outstanding = subtract(outstanding, untracked)
 
         try:
@@ -211,7 +216,7 @@ class ViewRefresher:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
                 await self._missed.follow_inserts((), result.refreshed)
                 await self._clear_suspects(result)
-                await self._release(claim, result.refreshed, derived)
+                await self._release(claim, result.refreshed, derived, stale_times)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
                 await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
             raise
@@ -224,12 +229,12 @@ class ViewRefresher:
         await self._clear_suspects(result)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._writer.expired.earliest, INT64_MAX),), (self.windows.domain,)])
-        await self._release(claim, unite([result.refreshed, complement(computable)]), derived)
+        await self._release(claim, unite([result.refreshed, complement(computable)]), derived, stale_times)
 
-    async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges) -> None:
+    async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges, stale: Intervals) -> None:
         await self._trackers.release(claim, subtract(refreshed, self._lasting.unfinished), derived)
-        self._lasting.record_release(claim)
-        self._frozen.record_release(claim)
+        for dependency in self._dependencies:
+            await dependency.record_release(claim, stale)
 
     async def _clear_suspects(self, result: RefreshResult) -> None:
         await clear_suspects(self._node, self.binding.table, intersect([result.refreshed, self._missed.unfrozen()]))

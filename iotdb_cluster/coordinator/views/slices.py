@@ -88,6 +88,13 @@ class SliceWriter:
         self.busy_ms = 0.0
         self._lock = services.slice_lock(binding.table.id)
         self._last_turn = self._lock.turns
+        self._explained_turns = 0  # its own, and those of others that had ended at the last `has_met_other_writers`
+
+    def has_met_other_writers(self) -> bool:
+        """Return whether a statement on this node has computed rows of the view since the last call."""
+        has_met = self._explained_turns != self._lock.turns
+        self._explained_turns = self._lock.turns - self._lock.locked()
+        return has_met
 
     async def confirm_binding(self) -> None:
         """Raise unless this node still leads the meta group, and the view's definition and privileges are unchanged."""
@@ -104,8 +111,7 @@ class SliceWriter:
 
     def _cutoffs_at(self, now_ms: int, /) -> Cutoffs:
         node = self._node
-        hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
-        of_source = self.expired | hidden | Cutoffs.uniform(node.valid_from(now_ms, self.binding.source_ttl_ms))
+        of_source = self.expired | self.binding.hidden_cutoffs(node, now_ms)
         own = Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms))
         return of_source.shifted(self.binding.derivation.lookback) | own
 
@@ -152,6 +158,7 @@ class SliceWriter:
             if self._lock.turns != self._last_turn:  # the trackers do not report the writes of this process
                 self.open_windows.drop_states()
             self._last_turn = self._lock.turns = self._lock.turns + 1
+            self._explained_turns += 1
             with closing(MemoryAccount(node.query_budget, node.settings)) as account:
                 return await self._refresh(low, high, scope, account, recurs)
 

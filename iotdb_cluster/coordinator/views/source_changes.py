@@ -12,7 +12,7 @@ from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.view_binding import with_query_names
+from iotdb_cluster.coordinator.tables.view_binding import query_lookup
 from iotdb_cluster.coordinator.tables.view_listing import view_label
 from iotdb_cluster.coordinator.tables.view_waiting import lacks_disk_space, refresh_order, wait_until_current
 from iotdb_cluster.coordinator.views.ttl_limits import check_own_ttl, check_source_ttls
@@ -25,7 +25,7 @@ from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.statements import SetStorageGroup, SetTtl, UnsetTtl
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Derivation, Table
+from iotdb_cluster.tables.catalog import Category, Derivation, Table
 from iotdb_cluster.tables.changes import ViewFieldType
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -51,10 +51,11 @@ async def view_field_types(
     Raises CallerError if a view could not be refreshed with that definition.
     """
     views = node.meta.state.tables.derived_tables()
-    if not any(view.derivation and view.derivation.source_id == table.id for view in views):
+    if not any(table.id in view.source_ids for view in views):
         return ()
     await queries.load()
-    types = _changed_types(table, views, node.settings.timestamp_precision)
+    tables = {source.id: source for view in views for _, source in node.meta.state.tables.sources_of(view)}
+    types = _changed_types(table, views, tables, node.settings.timestamp_precision)
     try:
         return await node.world.workers.run(lambda: tuple(types), pool=Pool.LONG)
     except _ViewWouldFail as failure:
@@ -65,27 +66,36 @@ async def view_field_types(
         ) from None
 
 
-def _changed_types(source: Table, views: Sequence[Table], precision: str) -> Iterator[ViewFieldType]:
-    column_ids = {column.id for column in source.columns}
+def _changed_types(
+    source: Table, views: Sequence[Table], tables: dict[int, Table], precision: str
+) -> Iterator[ViewFieldType]:
+    """Yield the new types that follow from a source's next definition, and keep the sources in `tables` up to date."""
+    tables[source.id] = source
     for view in views:
-        if (derivation := view.derivation) is None or derivation.source_id != source.id or view.alert:
+        if (derivation := view.derivation) is None or source.id not in derivation.source_ids or view.alert:
             continue
-        if not column_ids.issuperset(number for _, number in derivation.source_columns):  # it is already stopped
+        sources = [
+            table
+            for link in derivation.sources
+            if (table := tables.get(link.table_id)) is not None and link.column_ids <= table.column_ids
+        ]
+        if len(sources) < len(derivation.sources):  # it is already stopped
             continue
-        if changed := list(_view_types(view, derivation, source, precision)):
+        view = tables.get(view.id, view)  # another of its sources may have widened it
+        if changed := list(_view_types(view, derivation, sources, precision)):
             yield from changed
             widened = with_wider_fields(view, {field.column_id: field.type for field in changed})
-            yield from _changed_types(widened, views, precision)
+            yield from _changed_types(widened, views, tables, precision)
 
 
-def _view_types(view: Table, derivation: Derivation, source: Table, precision: str) -> Iterator[ViewFieldType]:
+def _view_types(
+    view: Table, derivation: Derivation, sources: Sequence[Table], precision: str
+) -> Iterator[ViewFieldType]:
     from iotdb_cluster.table_sql.views.analysis import plan_rollup
 
-    bound = with_query_names(source, derivation)
+    times = ParseContext(zone_info(derivation.zone), precision=precision)
     try:
-        plan = plan_rollup(
-            derivation.query, ParseContext(zone_info(derivation.zone), precision=precision), lambda *_: bound
-        )
+        plan = plan_rollup(derivation.query, times, query_lookup(derivation, sources))
     except CallerError as error:
         raise _ViewWouldFail(view, error.message) from None
     for column, result in zip(view.columns, plan.columns, strict=False):
@@ -110,12 +120,12 @@ class SourceChangeGuard:
     ) -> WarningText | None:
         """Refresh the views of a table if its TTL becomes shorter, and warn of a change that stops them."""
         catalog, warning = self._node.meta.state.tables, None
-        views = [view for view in catalog.derived_tables() if view.derivation and view.derivation.source_id == table.id]
+        views = [view for view in catalog.derived_tables() if table.id in view.source_ids]
         ttl_ms = catalog.ttl_for(table, change.ttl_ms) if isinstance(change, changes.SetTableTtl) else None
         if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
             if table.derivation is not None and not table.alert:
                 check_own_ttl(table.derivation, ttl_ms, self._precision)
-            return await self._before_shorter_ttls(call, [(view, [ttl_ms]) for view in views])
+            return await self._before_shorter_ttls(call, [(view, table.id, [ttl_ms]) for view in views])
         for view in views:
             if view.derivation and _stops_view(change, table, view.derivation):
                 warning = _STOPPED_ALERTS if view.alert else warning or _STOPPED_VIEWS
@@ -140,20 +150,25 @@ class SourceChangeGuard:
             if (source := state.tables.source_of(view)) is not None and source.view is not None:
                 ttls = SourceTtls.of(state, source)
                 if ttls_ms := await node.world.workers.run(_shortened_ttls, ttls, paths, ttl_ms):
-                    shortened.append((view, ttls_ms))
+                    shortened.append((view, source.id, ttls_ms))
         text = f"refresh before a change of the TTL of {statement.path}"
         call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
         return await self._before_shorter_ttls(call, shortened, has_rows=not isinstance(statement, SetStorageGroup))
 
     async def _before_shorter_ttls(
-        self, call: StatementCall, shortened: Sequence[tuple[Table, Sequence[int | None]]], *, has_rows: bool = True
+        self,
+        call: StatementCall,
+        shortened: Sequence[tuple[Table, int, Sequence[int | None]]],
+        *,
+        has_rows: bool = True,
     ) -> WarningText | None:
-        """Check views against the new TTLs of their sources, and refresh them if rows may now expire."""
+        """Check views against the new TTLs of the source with some id, and refresh them if rows may now expire."""
         access, warning = TableAccess(self._node, call.session), None
         # An alert is seconds behind, and must not keep a TTL from freeing space.
-        views = [(view, view.derivation, ttls_ms) for view, ttls_ms in shortened if view.derivation and not view.alert]
-        for view, derivation, ttls_ms in views:
-            check_source_ttls(view_label(access, view), derivation, ttls_ms, self._precision)
+        views = [item for item in shortened if item[0].has_windows]
+        for view, source_id, ttls_ms in views:
+            if view.derivation is not None:
+                check_source_ttls(view_label(access, view), view.derivation, source_id, ttls_ms, self._precision)
         for view, _, _ in views if has_rows else ():
             warning = await self._refresh(call, view) or warning
         return warning
@@ -198,5 +213,9 @@ def _shortened_ttls(ttls: SourceTtls, paths: Sequence[str], ttl_ms: int | None) 
 def _stops_view(change: changes.AnyChange, source: Table, derivation: Derivation) -> bool:
     if isinstance(change, changes.DropColumn):
         column = source.by_name.get(change.column)
-        return column is not None and column.id in dict(derivation.source_columns).values()
+        return column is not None and derivation.reads_column(source.id, column.id)
+    if isinstance(change, changes.AddColumns) and source.id != derivation.source_id:
+        # A join must name all tags of a table with times, and the time if there is one.
+        unsafe = Category.TIME if source.is_undated else Category.TAG
+        return any(column.category is unsafe and column.name not in source.by_name for column in change.columns)
     return isinstance(change, changes.DropTable) or (isinstance(change, changes.CreateTable) and change.replace)

@@ -51,8 +51,7 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
         view
         for view in state.tables.derived_tables()
         if not view.alert
-        and (source := state.tables.source_of(view))
-        and is_affected(source)
+        and any(is_affected(source) for _, source in state.tables.sources_of(view))
         and last >= source_cutoff(node, view)
     ]
     if not views:

@@ -46,7 +46,7 @@ class ThawingWriter(SliceWriter):
         self._check()
         await super().confirm_binding()
         view = self._node.meta.state.tables.current(self.binding.table)
-        self._frozen = cutoffs_at(self._node, view, self.binding.source, self.moment).all
+        self._frozen = cutoffs_at(self._node, view, self.binding.sources, self.moment).all
 
     def _cutoffs_at(self, _now_ms: int, /) -> Cutoffs:
         return self._frozen if self._different is None else Cutoffs.uniform(INT64_MIN)

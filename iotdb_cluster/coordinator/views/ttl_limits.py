@@ -10,9 +10,12 @@ from iotdb_cluster.tables.catalog import Derivation
 from iotdb_cluster.tables.errors import semantic_error
 
 
-def check_source_ttls(label: str, derivation: Derivation, ttls_ms: Iterable[int | None], precision: str) -> None:
+def check_source_ttls(
+    label: str, derivation: Derivation, source_id: int, ttls_ms: Iterable[int | None], precision: str
+) -> None:
     """Raise CallerError if one of a source's TTLs would freeze the windows of a view before they are complete."""
-    needed = derivation.longest_window + 2 * derivation.lookback
+    reach = max((link.reach for link in derivation.sources if link.table_id == source_id), default=0)
+    needed = derivation.longest_window + 2 * derivation.lookback + reach
     ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
     if ttl_ms is None or from_ms(ttl_ms, precision) > needed:
         return

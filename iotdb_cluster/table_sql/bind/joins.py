@@ -147,6 +147,7 @@ def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compi
     if tolerance.type is INTERVAL:
         micros = micros_of(tolerance, calendar)
         tolerance = micros if nearest[0].left.type is MICRO_TIMESTAMP else duration_from(micros, calendar)
+    joined.tolerance = tolerance
     return Filter(joined, [Condition(Sql("(abs({} - {}) <= {})", nearest[0].left, nearest[0].right, tolerance))])
 
 

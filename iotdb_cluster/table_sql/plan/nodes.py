@@ -375,6 +375,7 @@ class AsofJoin(BinaryNode):
     returns_ties: bool = True
     keeps_order: bool = False
     versions: ScanPlan | None = None
+    tolerance: SqlValue | None = None  # a filter above applies it
 
     @property
     def is_hashed(self) -> bool:

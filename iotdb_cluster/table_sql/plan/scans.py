@@ -274,6 +274,7 @@ class ScanPlan:
     cuts: LateField[Sequence[int]] = LateField(tuple)  # noqa: RUF009
     events: EventWindows | None = None  # set while the query runs, from the result of a probe
     precedes_range: bool = False  # reads the rows before the time range of an execution, instead of those within it
+    margins: tuple[int, int] = (0, 0)  # by which it reads before and after the time range of an execution
     # The values that a device may have, by tag or attribute.
     choices: LateField[Mapping[str, frozenset[str]]] = LateField(dict)  # noqa: RUF009
     device_tests: list[DevicePredicate] = field(default_factory=list)  # other conditions on tags and attributes
@@ -356,7 +357,7 @@ class ScanPlan:
     def for_range(self, low: int, high: int) -> ScanPlan:
         """Return a copy of the plan for an execution that is limited to the times in [low, high]."""
         if not self.precedes_range:
-            return self.within(low, high)
+            return self.within(low - self.margins[0], high + self.margins[1])
         return self.within(INT64_MIN, low - 1) if low > INT64_MIN else self.within(1, 0)
 
     def late(self, name: str) -> Late[Any]:

@@ -14,23 +14,29 @@ from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.bind.hold.table import is_hold
+from iotdb_cluster.table_sql.bind.queries import BoundQuery
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.functions.aggregates.readings import COUNTER_AGGREGATES
 from iotdb_cluster.table_sql.parse.parser import parse
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
+from iotdb_cluster.table_sql.plan.nodes import JoinKind
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
 from iotdb_cluster.table_sql.views.held import ViewHold, view_hold
+from iotdb_cluster.table_sql.views.joins import JoinedTable, joined_tables
+from iotdb_cluster.table_sql.views.partitions import separable_keys
 from iotdb_cluster.table_sql.views.windows import RollupWindows
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
-_OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
-_OPERATIONS_WITHIN_GROUPS = frozenset(("aggregate", "sort", "counter_diff"))  # they read no device of another group
-_OPERATIONS_ON_OWN_ROWS = frozenset(("aggregate", "sort"))  # they read no row of another window
+_JOINS = frozenset(("asof join", *(f"{kind.value.lower()} join" for kind in JoinKind)))  # `joined_tables` checks each
+_OPERATIONS_WITHIN_WINDOWS = _JOINS | {"aggregate", "sort", "counter_diff", "window"}
+# These read no row of the first table in another window.
+_OPERATIONS_ON_OWN_ROWS = _JOINS | {"aggregate", "sort", "window"}
 _COUNTER_FUNCTIONS = COUNTER_AGGREGATES | {"counter_diff"}
-_OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
+_OPERATION_NAMES = {"gap fill": "gap filling", "diff": "diff"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +48,8 @@ class RollupPlan:
     `zone_rules` identifies the rules of the time zones in which it converts times, and is empty if there are none.
 
     `key_columns` maps the id of each tag or attribute that is a group key to the index of its column in the view.
-    Groups that differ in one of them can be computed separately. If the query `is_window_local`, each window depends
-    only on its own rows. Both allow shortcuts, and are set only for the operations that are known to suit them.
+    Groups that differ in one of them can be computed separately, so both mappings lack the keys that a window function
+    reaches across. If the query `is_window_local`, each window depends on no other rows of `source` than its own.
     """
 
     source: Table
@@ -58,6 +64,8 @@ class RollupPlan:
     is_window_local: bool
     hold: ViewHold | None
     has_counter_function: bool
+    joined: tuple[JoinedTable, ...]
+    has_window_function: bool
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -68,12 +76,23 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     """Analyze the query of a materialized view. Raises CallerError if it is invalid or cannot be maintained."""
     options = TableQueryOptions(times, pushdown=False, checks_resets=False)
     workspace = options.workspace(options.dialect.split(query))
-    translation = translate(workspace, lookup)
+    bound: list[BoundQuery] = []
+
+    def keep_plan(_: Workspace, plan: BoundQuery) -> BoundQuery:
+        bound.append(plan)
+        return plan
+
+    translation = translate(workspace, lookup, extension=keep_plan)
     _check_clauses(workspace, translation.operations)
-    (scan,) = translation.scans
+    scan = translation.scans[0]
+    if scan.table.is_undated:
+        raise semantic_error(
+            f"'{scan.table.full_name}' has no times, so it cannot be the first table of a materialized view: "
+            "select FROM the table with the readings, and JOIN this one"
+        )
     if scan.table.is_system:
         raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
-    hold = view_hold(workspace)
+    hold = view_hold(workspace) if len(translation.scans) == 1 else None
     times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
     windows = [
         (select, key.sql)
@@ -89,13 +108,20 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
             f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
             f"date_trunc('day', {time}, 'Europe/Berlin'). Name it by its position, as in GROUP BY 1: "
             f"GROUP BY {time} means the source's column"
+            + (". The window must be one of the first table's time" if len(translation.scans) > 1 else "")
         )
     select, window = windows[0]
     read = dict.fromkeys((*scan.columns.values(), *(hold.columns if hold else ())))
     source_columns = tuple((column.name, column.id) for column in read if column.name)
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
-    selected = {scan.columns.get(field.value.name): index for index, field in enumerate(select.fields)}
-    tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
+    joined = joined_tables(workspace, bound[0], select.bins[window])
+    separable = separable_keys(bound[0].plan, window)
+    keys = {
+        scan.columns.get(field.value.name): index
+        for index, field in enumerate(select.fields)
+        if columns[index].category is Category.TAG and field.value.sql in separable
+    }
+    tag_columns = {position: keys[tag] for position, tag in enumerate(scan.table.tags) if tag in keys}
     counters = None
     if "counter_diff" in translation.operations:
         counters = view_counters(parse(workspace.statement), scan.table)
@@ -103,11 +129,6 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
     regions = translation.regions | hold.regions if hold else translation.regions
     zone_rules = rules_digest(regions) if regions else ""
-    keys = {
-        scan.columns.get(field.value.name): index
-        for index, field in enumerate(select.fields)
-        if columns[index].category is Category.TAG and _OPERATIONS_WITHIN_GROUPS.issuperset(translation.operations)
-    }
     key_columns = {label.id: keys[label] for label in (*scan.table.tags, *scan.table.attributes) if label in keys}
     return RollupPlan(
         scan.table,
@@ -122,19 +143,28 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         hold is None and _OPERATIONS_ON_OWN_ROWS.issuperset(translation.operations),
         hold,
         any(function.name in _COUNTER_FUNCTIONS for function in workspace.functions),
+        joined,
+        "window" in translation.operations,
     )
 
 
 def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
     """Refuse a query in which a window's rows depend on more than its source rows and the previous readings."""
     tree = parse(workspace.statement)
-    if tree.find(exp.Join):
-        raise _refusal("a join")
     if not isinstance(tree, exp.Select) or len(list(tree.find_all(exp.Query))) > 1:
-        raise _refusal("a subquery, WITH or a set operation", "write one SELECT on one table or view")
+        raise _refusal(
+            "a subquery, WITH or a set operation", "make that part a materialized view of its own, and read that"
+        )
     source = tree.args.get("from_")
     if source is None or not (isinstance(source.this.this, exp.Identifier) or is_hold(source.this.this)):
-        raise semantic_error("a materialized view must select FROM one table or view")
+        raise semantic_error("a materialized view must select FROM a table or view")
+    has_hold = any(isinstance(scan.form, HeldSpans) for scan in workspace.scans)
+    if (has_hold or "counter_diff" in operations) and not _JOINS.union(["window"]).isdisjoint(operations):
+        raise _refusal(
+            f"{'HOLD' if has_hold else 'counter_diff'} together with a join or a window function",
+            "compute it in one view with short windows, such as the energy by quarter hour, and add the rest in a "
+            "second view that reads the first",
+        )
     if workspace.uses_now:
         raise _refusal("now()", "give the view a TTL to limit its age")
     for operation in operations:

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import BoolArray
+from iotdb_cluster.common.limits import PATH_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.tables.arrays import array_of, column_of
@@ -52,6 +53,11 @@ class LabelChoice:
 
     keys: Mapping[tuple[int, ...], frozenset[str]]
 
+    @classmethod
+    def of(cls, labels: Sequence[int], values: Sequence[pa.Array]) -> LabelChoice:
+        """Return the devices that have the values of any one row of these columns."""
+        return cls({tuple(labels): frozenset(keys_of(values).unique().to_pylist())}) if labels else EVERYTHING
+
     @property
     def is_all(self) -> bool:
         return () in self.keys
@@ -64,6 +70,17 @@ class LabelChoice:
             return EVERYTHING
         shared = {labels: keys | other.keys[labels] for labels, keys in self.keys.items() if labels in other.keys}
         return LabelChoice({**self.keys, **other.keys, **shared})
+
+    def renamed(self, new_labels: Mapping[int, int]) -> LabelChoice:
+        """Return the same choice in terms of other labels. The values of a label without a new one no longer count."""
+        choice = NOTHING
+        for labels, keys in self.keys.items():
+            kept = {new_labels[label]: label for label in labels if label in new_labels}
+            if not kept or any(key.count(SEPARATOR) >= len(labels) for key in keys):
+                return EVERYTHING
+            projected = _projected(keys, labels, list(kept.values()))
+            choice |= LabelChoice({tuple(kept): frozenset(map(SEPARATOR.join, projected))})
+        return choice
 
     def may_meet(self, other: LabelChoice) -> bool:
         """Return False only if no device can be in both sets."""
@@ -153,6 +170,26 @@ class ViewLabels:
         self.keys = tuple(key_columns)
         has_attribute_key = any(attribute.id in key_columns for attribute in source.attributes)
         self.groups_by_attributes = has_attribute_key and bool(source.tags) and source.tags[-1].id not in key_columns
+
+    @classmethod
+    def of_devices(cls, table: Table) -> ViewLabels:
+        """Return a translator of the selectors of a table's own `devices`."""
+        return cls(table, Table(table.database, table.name, ()), {})
+
+    def groups_of(self, devices: LabelChoice) -> LabelChoice:
+        """Return the groups that some devices of the source can belong to."""
+        return devices.renamed({label: label for label in self.keys})
+
+    def selectors_of(self, devices: LabelChoice) -> set[str] | None:
+        """Return selectors of the view's devices to which some devices of the source contribute, or None for all."""
+        if (groups := self.groups_of(devices)).is_all:
+            return None
+        selectors = set()
+        for labels, keys in groups.keys.items():
+            for key in keys:
+                nodes = dict[int | None, str](zip(labels, map(tag_node, key.split(SEPARATOR)), strict=True))
+                selectors.add(".".join((*self._view_path, *(nodes.get(tag, "*") for tag in self._view_tags))))
+        return selectors if all(len(selector) <= PATH_CHARS_MAX for selector in selectors) else None
 
     def groups(self, selectors: Iterable[str]) -> LabelChoice:
         """Return the groups that the selected devices of the source or of the view can belong to."""

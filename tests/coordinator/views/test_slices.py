@@ -33,9 +33,9 @@ class MemoryView:
 
     def __init__(self, node):
         self.node = node
-        self.binding, plan, self.labels = analyzed()
-        self.reads, self.view, self.windows = self, self.binding.table, plan.windows
-        self.open_windows = OpenWindows(node, Cache("view_states", bytes_max=1), plan, self.labels)
+        self.binding, self.plan, self.labels = analyzed()
+        self.reads, self.view, self.windows = self, self.binding.table, self.plan.windows
+        self.open_windows = OpenWindows(node, Cache("view_states", bytes_max=1), self.plan, self.labels)
         self.ranges = RangeRefresher(node, self)
         self.ranges.parts.may_pause = True
         self.meters = METERS

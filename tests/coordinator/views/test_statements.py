@@ -35,7 +35,7 @@ REFUSED = {
     f"SELECT {WINDOW}, sum(diff(kw)) AS d FROM meters GROUP BY 1": "diff",
     f"SELECT {WINDOW}, count(*) AS n FROM meters WHERE time > now() - 1d GROUP BY 1": "now",
     f"SELECT {WINDOW}, count(*) AS n FROM meters WHERE kw > (SELECT avg(kw) FROM meters) GROUP BY 1": "subquery",
-    f"SELECT {WINDOW}, count(*) AS n FROM meters a JOIN meters b USING (time) GROUP BY 1": "a join",
+    f"SELECT {WINDOW}, count(*) AS n FROM meters a JOIN meters b USING (time) GROUP BY 1": "twice",
     "SELECT date_bin_gapfill(1h, time), count(*) AS n FROM meters WHERE time BETWEEN 0 AND 9 GROUP BY 1": "gap fill",
     f"SELECT {WINDOW}, sum(counter_diff(kw * 2)) AS d FROM meters GROUP BY 1": "must be a field",
     f"SELECT {WINDOW}, sum(counter_diff(kw)) AS d FROM meters WHERE kw > 0 GROUP BY 1": "only test tags",

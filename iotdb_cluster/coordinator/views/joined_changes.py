@@ -1,0 +1,186 @@
+"""Translates the changes of a view's joined tables into its own times and groups. Importing this loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, bounded, intersect, subtract, unite
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.views.changes import ViewChanges
+from iotdb_cluster.coordinator.views.gaps import MissedWindows
+from iotdb_cluster.coordinator.views.reference_copies import ReferenceCopy
+from iotdb_cluster.coordinator.views.services import RefreshServices
+from iotdb_cluster.coordinator.views.slices import SliceWriter
+from iotdb_cluster.coordinator.views.trackers import STEPS_PER_CELL_MIN, TrackerClient, ViewClaim
+from iotdb_cluster.coordinator.views.unreached_changes import JoinedChange, unreached_times
+from iotdb_cluster.data.change_tracking import TrackedSource
+from iotdb_cluster.data.changed_devices import DeviceChange, add_change
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.views.facts import FactDifferences
+from iotdb_cluster.table_sql.views.joins import JoinedTable
+from iotdb_cluster.table_sql.views.scopes import EVERYTHING, LabelChoice, ViewLabels
+from iotdb_cluster.tables.arrays import integer_array
+from iotdb_cluster.tables.layout import attribute_key
+
+PERIODS_MAX = tunable(1_000, tiny_views=2)  # of the facts that differ in one claim; more count as a single one
+
+
+class _Findings(NamedTuple):
+    """The changes of one table that make rows `stale`, and those that are `missed` where they meet frozen windows."""
+
+    stale: list[JoinedChange]
+    missed: list[JoinedChange]
+
+
+class _Side:
+    """Translates the changes of one joined table. Call its methods on a worker."""
+
+    def __init__(self, joined: JoinedTable, database_id: int, grid: tuple[int, int]) -> None:
+        self.joined = joined
+        self._labels = ViewLabels.of_devices(joined.table)
+        used = dict(joined.source.columns).values()
+        attributes = tuple(attribute_key(column) for column in joined.table.attributes if column.id in used)
+        width, origin = grid
+        if joined.lasts:  # from the end of a whole window, each row would reach the next one
+            width = min(width, max(joined.lasts, width // STEPS_PER_CELL_MIN))
+        self.tracked = TrackedSource((database_id,), attributes, width, origin % width, "")
+
+    def _change(self, times: Intervals, selectors: set[str]) -> JoinedChange:
+        return JoinedChange(times, self._labels.devices(selectors).renamed(self.joined.equal_labels))
+
+    def of_rows(self, claim: ViewClaim) -> _Findings:
+        """Return all that the claimed writes and deletes can have changed."""
+        changes, affected = claim.changes, self.joined.affected_times
+        changed = [JoinedChange(changes.common, EVERYTHING)]
+        changed += (self._change(change.times, change.selectors) for change in changes.by_device)
+        stale = [change._replace(times=affected(change.times)) for change in changed]
+        if devices := claim.relabeled:
+            stale.append(self._change(ALL_TIME, devices))
+
+        # A new tracker reports all times, and a frozen window outlives the measured rows that are deleted.
+        written = unite([bounded(changes.common), claim.inserts, *(change.times for change in changes.by_device)])
+        if self.joined.table.is_reference:
+            written = unite([written, claim.removals])
+        else:
+            written = unite([subtract(written, claim.removals), claim.inserts])
+        return _Findings(stale, [item._replace(times=affected(intersect([item.times, written]))) for item in changed])
+
+    def of_facts(self, differences: FactDifferences) -> list[JoinedChange]:
+        """Return the changes for exactly those keys and times whose facts differ."""
+        tag_ids, changes = [tag.id for tag in self.joined.table.tags], []
+        for rows in _by_period(differences):
+            keys = LabelChoice.of(tag_ids, [tag.take(integer_array(rows)) for tag in differences.tags])
+            times = self.joined.matching_times(((int(differences.low[rows].min()), int(differences.high[rows].max())),))
+            changes.append(
+                JoinedChange(times, keys.renamed(self.joined.equal_labels), bool(differences.is_new[rows[0]]))
+            )
+        return changes
+
+
+def _by_period(differences: FactDifferences) -> Iterator[np.ndarray]:
+    """Yield the positions of the differences that have the same period, and are either all new or not."""
+    columns = np.stack([differences.is_new, differences.low, differences.high], axis=1)
+    periods, numbers = np.unique(columns, axis=0, return_inverse=True)
+    if len(periods) > PERIODS_MAX:
+        numbers = differences.is_new.astype(np.int64)
+    order = np.argsort(numbers, kind="stable")
+    yield from filter(len, np.split(order, np.flatnonzero(np.diff(numbers[order])) + 1))
+
+
+class JoinedChanges:
+    """The dependency of a view on its joined tables. `tracked` has their sources, in the order of the query.
+
+    A write to a reference table counts only where it differs from a copy. Slices read the table itself, so they can
+    see a value that is gone by the next claim. At the `exposed` times of such slices, each write counts in full.
+    """
+
+    def __init__(
+        self, services: RefreshServices, writer: SliceWriter, trackers: TrackerClient, missed: MissedWindows
+    ) -> None:
+        self._node = services.node
+        self._run = partial(self._node.world.workers.run, pool=Pool.LONG)
+        self._writer, self._reads = writer, writer.reads
+        self._trackers = trackers
+        self._missed = missed
+        pairs = zip(self._reads.plan.joined, writer.binding.joined, strict=True)
+        self._sides = [_Side(joined, bound.database_id, writer.windows.grid) for joined, bound in pairs]
+        self.tracked = tuple(side.tracked for side in self._sides)
+        self._copies = {
+            side: ReferenceCopy(services, side.joined.table, side.joined.value_ids, self._reads.query_devices)
+            for side in self._sides
+            if side.joined.table.is_reference
+        }
+        self._followed: object = None  # identifies the last claim whose changes have reached the copies
+        self._exposed = ALL_TIME
+        self._has_loaded = False  # since the last claim, so a copy may have changes that no row reflects
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._copies) and self._followed is None
+
+    def close(self) -> None:
+        for copy in self._copies.values():
+            copy.close()
+
+    async def extension(self, claim: ViewClaim, _derived: ViewChanges) -> ViewChanges:
+        if not self._sides:
+            return ViewChanges()
+        losses = self._node.meta.state.losses[-1:]
+        has_copies = self._followed == (claim.replaced_ids, losses)
+        exposed = ALL_TIME if self._writer.has_met_other_writers() else self._exposed
+        self._followed, self._exposed, self._has_loaded = None, ALL_TIME, False
+
+        stale, missed = [], []
+        for index, side in enumerate(self._sides):
+            found = await self._findings(side, claim.of_joined(index), exposed if has_copies else None)
+            stale += found.stale
+            missed += found.missed
+        if missed:
+            await self._missed.record(await unreached_times(self._node, self._reads, missed, self._missed.unfrozen()))
+        self._followed = claim.ids, losses
+        return await self._run(self._of_view, stale) if stale else ViewChanges()
+
+    async def _findings(self, side: _Side, claim: ViewClaim, exposed: Intervals | None) -> _Findings:
+        """Translate a table's changes. `exposed` is None if its copy may lack changes that others have released."""
+        has_changes = any(tracker.has_changes for tracker in claim.trackers.values())
+        possible = await self._run(side.of_rows, claim) if has_changes else _Findings([], [])
+        if (copy := self._copies.get(side)) is None or not (has_changes or exposed is None):
+            return possible
+        if exposed is None or (differences := await copy.update(claim.changes)) is None:
+            self._has_loaded = True
+            await copy.load()
+            return possible
+        exact = await self._run(side.of_facts, differences)
+        unsure = [change._replace(times=intersect([change.times, exposed])) for change in possible.stale]
+        return _Findings(exact + unsure, exact)
+
+    def _of_view(self, changes: Sequence[JoinedChange]) -> ViewChanges:
+        common: Intervals = ()
+        by_device: list[DeviceChange] = []
+        for change in changes:
+            if (selectors := self._reads.labels.selectors_of(change.devices)) is None:
+                common = unite([common, change.times])
+            elif change.times:
+                common = add_change(by_device, common, change.times, selectors)
+        return ViewChanges(common, tuple(by_device))
+
+    async def record_release(self, _claim: ViewClaim, stale: Intervals) -> None:
+        if not self._copies:
+            return
+        exposed = ALL_TIME if self._has_loaded else stale
+        self._exposed = exposed if exposed and await self._may_have_new_facts() else ()
+
+    async def _may_have_new_facts(self) -> bool:
+        """Return whether a reference table may have changed since the claim."""
+        slots_version = self._node.meta.state.members_changed
+        for response in await self._trackers.read():
+            if response.tracker is None or response.is_receiving or response.tracker.joined_sources != self.tracked:
+                return True
+            for side, tracker in zip(self._sides, response.tracker.joined or (), strict=True):
+                if side in self._copies and tracker.has_changes:
+                    return True
+        return slots_version != self._node.meta.state.members_changed
