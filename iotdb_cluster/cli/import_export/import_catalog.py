@@ -10,13 +10,13 @@ import msgspec
 
 from iotdb_cluster.cli.import_export.import_privileges import ImportPrivileges
 from iotdb_cluster.cli.import_export.import_session import ImportSession
-from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path
-from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.catalog import HIDDEN_TIME, Category, TableColumn
 from iotdb_cluster.tables.line_protocol import requests
 
 DeviceSeriesTypes = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
@@ -47,12 +47,24 @@ class ImportCatalog:
             return self._devices[device]
 
     def columns(self, database: str, table: str) -> dict[str, TableColumn]:
-        """Return the columns by name; none if the table does not exist or the user has no privilege on it."""
+        """Return the columns by name; none if the table does not exist or the user has no privilege on it.
+
+        They include the hidden time of an undated reference table.
+        """
         rows = self.table_session.query(f"DESC {quote_name(database.lower())}.{quote_name(table.lower())}")
-        return {
+        columns = {
             name: TableColumn(name, ClientType[data_type], Category[category])
             for name, data_type, category in ([cell.decode() for cell in row] for row in rows)
         }
+        is_undated = columns and all(column.category is not Category.TIME for column in columns.values())
+        if is_undated and self.is_reference(database, table):
+            columns[HIDDEN_TIME] = TableColumn(HIDDEN_TIME, ClientType.TIMESTAMP, Category.TIME)
+        return columns
+
+    def is_reference(self, database: str, table: str) -> bool:
+        names = f"database = {quote_string(database.lower())} AND table_name = {quote_string(table.lower())}"
+        rows = self.table_session.query(f"SELECT table_type FROM information_schema.tables WHERE {names}")
+        return any(kind == b"REFERENCE TABLE" for (kind,) in rows)
 
     def written_names(self, database: str, table: str) -> requests.WrittenNames:
         """Return the stored name of a table, which need not exist, and the other names of its columns."""

@@ -124,6 +124,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--replace", is_flag=True, help="Replace stored values that differ from those in the files.")
 @click.option("--database", help="Database of the tables: for --table, line protocol files, and tables in TsFiles.")
 @click.option("--table", help="Import into this table of --database instead of the tree.")
+@click.option("--reference", is_flag=True, help="Create --table as a reference table: undated, or dated with --time.")
 @click.option("--default-policy", metavar="NAME", help="Default retention policy of an InfluxDB export with several.")
 @click.option("--source-version", metavar="VERSION", help="IoTDB release that wrote the TsFiles, such as 0.12.")
 @click.option("--state", type=click.Path(path_type=Path, file_okay=False), help="Folder for the resume position.")
@@ -163,6 +164,8 @@ def import_command(
     has_lines = other_options["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
     if other_options["database"] is None and (other_options["table"] is not None or has_lines):
         raise click.UsageError("tables and line protocol need --database; --device stores line protocol in the tree")
+    if other_options["reference"] and other_options["table"] is None:
+        raise click.UsageError("--reference needs --database and --table")
     if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
         raise click.BadParameter(
             f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"

@@ -16,13 +16,14 @@ from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.tables.catalog import HIDDEN_TIME, Category, TableColumn
 
 
 class ServerTable:
     """A table as it was before the import. `columns` is empty if it did not exist."""
 
-    def __init__(self, catalog: ImportCatalog, database: str, name: str) -> None:
+    def __init__(self, catalog: ImportCatalog, database: str, name: str, *, creates_reference: bool) -> None:
         self._session = catalog.table_session
         self._database = database.lower()
         self._quoted_name = f"{quote_name(self._database)}.{quote_name(name.lower())}"
@@ -32,6 +33,7 @@ class ServerTable:
         self.spelled_names: Mapping[str, str] = names.spelled
         self._sees_rows = partial(catalog.privileges.sees_written_rows, self._database, name.lower())
         self._exists = bool(self.columns)
+        self.is_reference = catalog.is_reference(database, name) if self._exists else creates_reference
 
     def tag_values(self, name: str) -> Collection[str] | None:
         """Return the values of a tag in the stored rows, or None if the user may not read them."""
@@ -51,9 +53,11 @@ class ServerTable:
         if self._exists:
             return
         definition = ", ".join(
-            f"{quote_name(column.name)} {column.type.name} {column.category.name}" for column in columns
+            f"{quote_name(column.name)} {column.type.name} {column.category.name}"
+            for column in columns
+            if column.name != HIDDEN_TIME
         )
-        statement = f"CREATE TABLE IF NOT EXISTS {self._quoted_name} ({definition})"
+        statement = f"CREATE {'REFERENCE ' * self.is_reference}TABLE IF NOT EXISTS {self._quoted_name} ({definition})"
         if reason := self._session.use(self._database) or self._session.execute(statement):
             raise DataFileError(f"the table {self._quoted_name} cannot be created: {reason}")
         self._exists = True
@@ -84,8 +88,24 @@ def plan_inputs(
     if any(is_lines):
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")
     options = _with_stored_table(options, catalog)
-    table = ServerTable(catalog, options.database, options.table) if options.database and options.table else None
-    return column_inputs(sources, options, screen, catalog, table)
+    if not (options.database and options.table):
+        return column_inputs(sources, options, screen, catalog)
+    table = ServerTable(catalog, options.database, options.table, creates_reference=options.reference)
+    return column_inputs(sources, _with_kind(options, table), screen, catalog, table)
+
+
+def _with_kind(options: Options, table: ServerTable) -> Options:
+    """Return the options for the kind of the table. Raise `DataFileError` if they contradict an existing one."""
+    if options.reference and not table.is_reference:
+        raise DataFileError(f"{options.table} exists, and is not a reference table: choose another name with --table")
+    is_undated = HIDDEN_TIME in table.columns if table.columns else options.reference and not options.time
+    if is_undated and options.time:
+        raise DataFileError(
+            f"the reference table {options.table} is undated: omit --time, or first run "
+            f"ALTER TABLE {sql_name(str(options.table).lower())} ADD COLUMN since TIME"
+        )
+    key = tuple(name for name, column in table.columns.items() if is_undated and column.category is Category.TAG)
+    return replace(options, reference=table.is_reference, is_undated=is_undated, stored_key=key)
 
 
 def _with_stored_table(options: Options, catalog: ImportCatalog) -> Options:

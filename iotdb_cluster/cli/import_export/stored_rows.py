@@ -11,6 +11,7 @@ from iotdb_cluster.cli.client.connection import ResultPage
 from iotdb_cluster.cli.import_export.files.batch import TableTablet, tag_indexes, value_indexes
 from iotdb_cluster.cli.import_export.files.extents import TableExtent, TimeSpan, TreeExtent, covering_span, extend_span
 from iotdb_cluster.cli.import_export.files.hashes import value_hashes
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.table_plan import time_name
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_session import QueryRefused
@@ -20,7 +21,7 @@ from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.schema import ROOT, split_device
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path
-from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.catalog import HIDDEN_TIME, Category
 
 LISTED_TAGS_MAX = 2_000  # a query selects the range of a tag with more values
 LISTED_CHARS_MAX = 200_000  # or with longer ones
@@ -61,6 +62,8 @@ class StoredRows:
         if isinstance(extent, TreeExtent):
             return {("", device): span for device, span in self._tree_overlap(extent).items()}
         table = self._table(extent.database, extent.table)
+        if HIDDEN_TIME in table.names(Category.TIME) and extent.span != TimeSpan(0, 0):
+            raise DataFileError(f"{extent.table} is an undated reference table: import rows with times into another")
         fields = [name for name in table.names(Category.FIELD) if extent.columns is None or name in extent.columns]
         if not fields or not self._is_visible(table) or (span := table.overlap(extent, fields)) is None:
             return {}

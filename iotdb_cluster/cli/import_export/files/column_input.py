@@ -175,6 +175,7 @@ class _ColumnInput(PlannedInput):
         self.source, self.header, self.is_plain = plan.source, plan.layout.header_line, plan.is_plain
         self.device_rows = plan.rows * len({target.device for target in plan.targets})
         self.may_overwrite = may_overwrite
+        self.is_undated = plan.is_undated
 
     def batches(self, scan: InputScan) -> Iterator[ImportBatch]:
         if scan.writes and self._table is not None and (definition := explicit_definition(self._plan)):

@@ -21,6 +21,7 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.packed_dates import packed_form
 from iotdb_cluster.cli.import_export.files.paths import is_series_path
 from iotdb_cluster.cli.import_export.files.times import NEXT_DAY
+from iotdb_cluster.tables.catalog import HIDDEN_TIME
 
 _CLOCK = r"\d{1,2}(?:[:.h]\d{2}|\s?(?:[AaPp]\.?[Mm]|Uhr))(?:[:.]\d{2}(?:[.,]\d+)?)?(?:\s?[AaPp]\.?[Mm]\.?)?"
 _DAY = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])"
@@ -79,7 +80,8 @@ def resolve_column(text: str, names: Sequence[str], option: str) -> int:
             return list(spellings).index(search_name)
     if text.isdecimal() and 0 < int(text) <= len(names):
         return int(text) - 1
-    raise DataFileError(f"{option} {text}: the columns are {', '.join(name or '(no name)' for name in names)}")
+    listed = ", ".join(name or "(no name)" for name in names if name != HIDDEN_TIME)
+    raise DataFileError(f"{option} {text}: the columns are {listed}")
 
 
 def column_reference(layout: FileLayout, index: int) -> str:

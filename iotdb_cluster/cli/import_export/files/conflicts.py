@@ -76,11 +76,11 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
             cause = f"{cause}, use {options.tag_option} {shlex.quote(header)} if that column names the device"
         if options.database is None:
             cause += ", import them with different values of --device"
+    when = "" if first.input.is_undated else f" at the same time, {format_utc_time(conflict.time, options.precision)}"
     return (
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
         f"{location} give {_series_name(first, conflict.first.target)} "
-        f"different values at the same time, {format_utc_time(conflict.time, options.precision)}; "
-        f"{cause}{last_wins}"
+        f"different values{when}; {cause}{last_wins}"
     )
 
 
@@ -92,10 +92,13 @@ def explain_change(change: ChangedValue, options: Options) -> str:
     if isinstance(tablet, TableTablet) and tablet.categories[change.column] is Category.ATTRIBUTE:
         when = ", an attribute of all the device's rows,"
     old, new = _value_texts(change, options)
+    start = f"{planned.title} would change stored values, so nothing was written: {where}"
+    if planned.is_undated:
+        advice = "use --replace to correct them for all times"
+        return f"{start}{series_name(tablet, change.column)} is {new}, but {old} is stored: {advice}"
     return (
-        f"{planned.title} would change stored values, so nothing was written: {where}"
-        f"{series_name(tablet, change.column)}{when} is {new}, but {old} is stored. If the rows are from another "
-        f"device, {planned.separation_advice(tablet.shape.measurements[change.column])}. "
+        f"{start}{series_name(tablet, change.column)}{when} is {new}, but {old} is stored. If the rows are from "
+        f"another device, {planned.separation_advice(tablet.shape.measurements[change.column])}. "
         "If they correct the stored ones, use --replace"
     )
 
@@ -187,6 +190,10 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
 
     If they are `in_blocks`, those explain it better than a column of numbers that happens to differ.
     """
+    parts = [first[0]] if first[0] is second[0] else [first[0], second[0]]
+    if plan.is_undated:
+        cause = _missing_tags(plan, parts, only_labels=in_blocks).replace("correct the times", "remove one")
+        return f"{cause}. If each row applies from a date, import into a new table with --time NAME"
     times = [plain_strings(plan.time_reader.columns.strings(cells))[row].as_py() for cells, row in (first, second)]
     if times[0] != times[1]:
         precision = plan.time_reader.rule.precision
@@ -197,7 +204,7 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
                 "use a cluster with a finer timestamp_precision"
             )
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
-    cause = _missing_tags(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]], only_labels=in_blocks)
+    cause = _missing_tags(plan, parts, only_labels=in_blocks)
     if plan.time_reader.is_repeated_elsewhere(*first):
         zone = plan.time_reader.rule.zone
         return (

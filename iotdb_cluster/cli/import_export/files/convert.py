@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
@@ -12,12 +12,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, TableTablet, TabletOrigin, take_rows
+from iotdb_cluster.cli.import_export.files.headers import declared_categories
 from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesDestination, SeriesLookup, TargetTable
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, group_rows
 from iotdb_cluster.cli.import_export.files.values import (
     CellFormat,
+    blank_rows,
     clean_numeric_cells,
     parse_column,
     text_column,
@@ -104,14 +106,16 @@ def convert_part(
     times, has_time, _ = plan.time_reader.read(cells, groups, plan.positions.get(part.line, {}))
     present = used = np.ones(len(times), np.bool_)
     if not has_time.all():
-        present = used = ~_blank_rows(cells.columns)
+        present = used = ~blank_rows(cells.columns)
         if plan.excluded:  # a row with only tags and excluded values needs no time
             unused = {*plan.excluded, *plan.tags.indexes}
-            used = ~_blank_rows([column for index, column in enumerate(cells.columns) if index not in unused])
+            used = ~blank_rows([column for index, column in enumerate(cells.columns) if index not in unused])
     _refuse_times(plan, batch, times, has_time, used)
     tags = {}
     if plan.target_table is not None:
         tags = _table_tags(plan, plan.target_table, cells, groups)
+        if plan.is_undated and plan.tags.devices and not declared_categories(plan.layout.names):
+            _refuse_keyless(batch, tags, used)
         groups = _group_by_columns(plan, groups)
     routes = [plan.destinations(key, series_lookup) for key in groups.keys]
     if parsed is not None and not _numbers_suffice(plan, parsed, routes):
@@ -142,7 +146,7 @@ def convert_part(
                 by_device.setdefault(destination.device, []).append(destination)
             for destinations in by_device.values():
                 _add_tablets(batch, destinations, times, columns, rows)
-        elif route or not plan.targets:  # an exported table may have only tags
+        elif route or not plan.targets or plan.time_reader.options.reference:  # such a table may have only tags
             values = [columns[destination.target, destination.data_type] for destination in route]
             _add_table_rows(batch, plan.target_table, route, times, tags, values, rows)
     check(
@@ -158,14 +162,6 @@ def _numbers_suffice(plan: ImportPlan, cells: PartCells, routes: Sequence[list[S
     wanted = {(item.target, item.data_type) for route in routes for item in route or ()}
     kinds = ((cells.columns[plan.targets[target].column_index].type, data_type) for target, data_type in wanted)
     return all(kind == pa.string() or data_type in _EXACT_TYPES[kind] for kind, data_type in kinds)
-
-
-def _blank_rows(columns: Sequence[Any]) -> BoolArray:
-    """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
-    blank = np.ones(len(columns[0]), np.bool_)
-    for column in columns:
-        blank &= ~to_mask(pc.not_equal(trim_cells(column), ""))
-    return blank
 
 
 def _cell_formatter(column: object) -> Callable[[int], str]:
@@ -187,6 +183,12 @@ def _refuse_times(
         )
         problems = "is not a time", "is later than the server accepts (the year 2286)"
         batch.refuse_rows(rows, lambda row: f", column '{title}': {text(row)} {problems[int(is_late[row])]}")
+
+
+def _refuse_keyless(batch: PartBatch, tags: Mapping[str, Column], present: BoolArray) -> None:
+    """Refuse the rows of an undated table that no join could find, such as a total below a list."""
+    has_key = np.logical_or.reduce([column.mask() for column in tags.values()])
+    batch.refuse_rows(np.flatnonzero(present & ~has_key), lambda _: f": it has no {' or '.join(tags)}")
 
 
 def _convert_columns(
@@ -252,7 +254,7 @@ def _count_values(plan: ImportPlan, batch: PartBatch, present: BoolArray, filled
         excluded = int(np.count_nonzero(to_mask(pc.not_equal(trim_cells(batch.cells.columns[column_index]), ""))))
         counts.excluded += excluded
         counts.empty += rows - excluded
-    other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded) - len(plan.redundant)
+    other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded) - len(plan.redundant) - plan.is_undated
     for record, fields, reason in batch.cells.malformed:
         batch.refusals.append(batch.record_refusal(record, f": {reason}"))
         counts.read += max(1, fields - other_columns)

@@ -38,7 +38,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         format_notes.append("with decimal commas")
     tablets = convert_part(plan, next(plan.parts()).head(), series_lookup).tablets
     lines = [f"{plan.source.title}: {count_of(plan.rows, 'rows')}, {', '.join(format_notes)}"]
-    lines += _describe_times(plan)
+    lines += () if plan.is_undated else _describe_times(plan)
     if (tally := plan.table.lines()) is not None:
         lines += tally.describe()
     lines += _describe_tags(plan)
@@ -105,8 +105,11 @@ def _describe_tags(plan: ImportPlan) -> list[str]:
             *(f"{name} = {value!r}" for name, value in plan.target_table.name_tags.items()),
             *plan.target_table.tags,
         ]
+        kind = "table"
+        if plan.time_reader.options.reference:
+            kind = f"{'undated' if plan.is_undated else 'dated'} reference table"
         lines.append(
-            f"  table: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
+            f"  {kind}: {plan.target_table.database}.{plan.target_table.name}; tags: {', '.join(tags) or 'none'}"
         )
         if (found := plan.target_table.found_tag) and found.name in plan.target_table.tags:
             lines.append(

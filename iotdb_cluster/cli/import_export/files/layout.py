@@ -6,7 +6,7 @@ import csv
 import re
 import sys
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
@@ -99,6 +99,9 @@ def detect_layout(text: str, options: Options) -> FileLayout:
     fixed_separator = parse_separator(options.separator) if options.separator else hint[1] if hint else None
     if fixed_separator is None and (_EXPORT_HEADER.match(text) or _TABLE_EXPORT.match(text)):
         fixed_separator = ","  # strings with line breaks can make another separator look more regular
+    first_line = next(iter(text.lstrip().splitlines()), "") if options.is_undated else ""
+    if fixed_separator is None and first_line.strip('" ').lower() in _key_names(options):  # a list of only keys
+        return _build_layout(CsvDialect(","), _sample_rows(text, CsvDialect(","), 0), text.encode(), options)
     offset = len(hint[0].encode()) if hint else 0
     splits = {
         separator: _sample_rows(text, CsvDialect(separator), offset)
@@ -196,6 +199,13 @@ def _is_subheader(row: SampleRow) -> bool:
     return _is_header_like(row) or all(_FIELD_WIDTH.fullmatch(cell.strip()) for cell in row.cells)
 
 
+def _has_only_units(row: SampleRow, following: SampleRow) -> bool:
+    """Like `_is_subheader` for an undated table, whose rows can consist of words: each unit is above a number."""
+    pairs = zip(map(str.strip, row.cells), map(str.strip, following.cells), strict=False)
+    filled = [(cell, below) for cell, below in pairs if cell not in ("", "-")]
+    return bool(filled) and all(_UNIT.fullmatch(cell) and _VALUE.match(below) for cell, below in filled)
+
+
 def _cell_kinds(row: SampleRow) -> str:
     """Return a letter for each cell: date, clock, number or other value, word, or a blank if it is empty."""
 
@@ -240,7 +250,8 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         body = rows if options.skip_rows is None else [row for row in rows if row.line > options.skip_rows]
         if not options.names or not body:
             excerpt = dialect.separator.join(rows[0].cells)[:80]
-            raise DataFileError(f"No headers! Line {rows[0].line} contains values ({excerpt}): {_names_advice(rows)}")
+            advice = "use --names with a name for each column" if options.is_undated else _names_advice(rows)
+            raise DataFileError(f"No headers! Line {rows[0].line} contains values ({excerpt}): {advice}")
         data_offset, line, names, text = body[0].offset, body[0].line, list(options.names), ""
         preamble = [row.cells for row in rows if row.line < line]
     else:
@@ -250,7 +261,10 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         text = data[row.offset : row.end].decode()
         names = [cell.strip() for cell in row.cells]
         names[0] = names[0].lstrip("#").strip()
-        while header_index + 2 < len(rows) and options.skip_rows is None and _is_subheader(rows[header_index + 1]):
+        while header_index + 2 < len(rows) and options.skip_rows is None:
+            below = rows[header_index + 1]
+            if not (_has_only_units(below, rows[header_index + 2]) if options.is_undated else _is_subheader(below)):
+                break
             header_index += 1
             units.append(rows[header_index].cells)
         data_offset = rows[header_index].end
@@ -325,6 +339,8 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
     is_typed = len(rows[0].cells) > 1 and all(parse_header(cell).declared is not None for cell in rows[0].cells)
     if is_typed or _EXPORT_HEADER.match(",".join(rows[0].cells)):
         return 0
+    if options.is_undated:
+        return _undated_header(rows, _key_names(options))
     uncommented = [index for index, row in enumerate(rows) if not row.cells[0].startswith("#")]
     usual_width = Counter(len(rows[index].cells) for index in uncommented or range(len(rows))).most_common(1)[0][0]
     candidates = [index for index in uncommented if len(rows[index].cells) >= min(usual_width - 1, 2)] or list(
@@ -360,6 +376,28 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
         return None
     names = header_names(rows[best].cells)
     return next(index for index, row in enumerate(rows) if header_names(row.cells) == names)
+
+
+def _key_names(options: Options) -> set[str]:
+    """Return, in lower case, the names that the header for an undated table may have for its key."""
+    names = options.device_columns or options.stored_key
+    renamed = (header for header, name in options.rename.items() if name.lower() in options.stored_key)
+    return {name.lower() for name in (*names, *renamed) if options.is_undated and not name.isdecimal()}
+
+
+def _undated_header(rows: list[SampleRow], key_names: Collection[str]) -> int | None:
+    """Return the index of the header above rows that can consist of words: the first full row, best with a key."""
+    filled = [sum(bool(cell.strip()) for cell in row.cells) for row in rows]
+    usual = Counter(filled).most_common(1)[0][0]
+    named = [
+        index
+        for index, row in enumerate(rows)
+        if any(parse_header(name).text.lower() in key_names for name in header_names(row.cells))
+    ]
+    full = [index for index, count in enumerate(filled) if count >= usual and not rows[index].cells[0].startswith("#")]
+    if named:
+        return next((index for index in named if filled[index] >= usual), named[0])
+    return full[0] if full and _is_header_like(rows[full[0]]) else None
 
 
 def _commented_header(rows: list[SampleRow], uncommented: Sequence[int], usual_width: int) -> int | None:

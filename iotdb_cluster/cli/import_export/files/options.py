@@ -73,6 +73,9 @@ class Options:
     precision: str = "ms"  # the server's timestamp precision
     database: str | None = None  # None imports into the tree
     table: str | None = None
+    reference: bool = False  # the table is a reference table
+    is_undated: bool = False  # this and the next follow from the options and the existing table
+    stored_key: tuple[str, ...] = ()  # the tags of an undated table
     file_tags: tuple[str, ...] = ()  # NAME or NAME=PATTERN
     sheet_tags: tuple[str, ...] = ()
     block_tag: str | None = None  # NAME=PATTERN, for the line above each block of rows

@@ -123,6 +123,11 @@ class ImportPlan:
     def layout(self) -> FileLayout:
         return self.table.layout
 
+    @property
+    def is_undated(self) -> bool:
+        """Whether its table has no time. The last column of `layout` then stands for the hidden one."""
+        return self.time_reader.options.is_undated
+
     def parts(self, progress: ProgressCallback = lambda _: None) -> Iterator[InputPart]:
         return self.table.parts(progress)
 

@@ -70,6 +70,7 @@ class PlannedInput(ABC):
     may_overwrite = False  # planning could not rule out that one of its values shares a series and time with another
     has_generations = False  # its later values replace earlier ones by design
     is_plain = False  # nothing had to be guessed
+    is_undated = False  # its table has one row for each key
     scans_in_dry_run = False
 
     @property

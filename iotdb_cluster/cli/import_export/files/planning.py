@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 
 from iotdb_cluster.cli.import_export.files.cell_formats import FormatChoices
@@ -30,6 +30,7 @@ from iotdb_cluster.cli.import_export.files.inputs import stem_of
 from iotdb_cluster.cli.import_export.files.intervals import with_interval_starts
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
+from iotdb_cluster.cli.import_export.files.number_tags import number_texts
 from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, NoRecords, Options, assignment
 from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts, PartFile
 from iotdb_cluster.cli.import_export.files.paths import (
@@ -90,11 +91,13 @@ from iotdb_cluster.cli.import_export.files.time_tags import (
     tag_texts,
     with_tag_texts,
 )
+from iotdb_cluster.cli.import_export.files.undated import check_key, with_hidden_time
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
+from iotdb_cluster.tables.catalog import HIDDEN_TIME
 
 KEPT_FILE_BYTES_MIN = 1 << 20  # a smaller file is parsed again
 _STRING_TYPES = (ClientType.TEXT, ClientType.STRING)
@@ -116,6 +119,9 @@ def plan_file(
     assigned to the command's other files. `part_file` receives the parsed parts of a large text file.
     """
 
+    if options.is_undated:
+        options = replace(options, time=(HIDDEN_TIME,))
+
     def plan(file: InputFile) -> ImportPlan:
         table = open_table(file)
         if options.formula_escape and (table.is_csv or (not table.has_quotes and source.name.endswith(".failed"))):
@@ -123,6 +129,10 @@ def plan_file(
             table = replace(table, layout=layout, has_escapes=True)
         table = replace(table, layout=fit_header(table.layout, options, existing or {}))
         table = with_row_per_group(table, options, existing or ())
+        if options.is_undated:
+            if not existing:
+                check_key(table.layout, options)
+            table = with_hidden_time(table)
         names = shared or ColumnNames({}, {})
         starts_table = existing is not None and not existing and names.is_empty
         planner = _rewritten_planner(table, options, existing, names)
@@ -132,7 +142,8 @@ def plan_file(
         is_kept = planner.table.is_csv and source.size > KEPT_FILE_BYTES_MIN
         planner = replace(planner, part_file=part_file if is_kept else None)
         first_plan = planner.plan(source, progress)
-        if not (texts := planner.time_tag_texts(first_plan, stored_tags)):
+        texts = planner.time_tag_texts(first_plan, stored_tags) | planner.number_tag_texts(first_plan, stored_tags)
+        if not texts:
             return first_plan
         return replace(planner, table=with_tag_texts(planner.table, texts)).plan(source, progress)
 
@@ -154,6 +165,8 @@ def _rewritten_planner(
         rows = with_row_per_interval(table, options, existing or (), tags)
         return _Planner.of(with_interval_starts(rows, options), options, existing, names)
 
+    if options.is_undated:
+        return _Planner.of(table, options, existing, names)
     planner = planner_for(())
     # The tags of a day's row are known only now, and each of its intervals needs them.
     return planner if planner.table.clock_column is None else planner_for(planner.tags.indexes)
@@ -197,8 +210,10 @@ class _Planner:
             time_columns = (*dates, table.clock_column)
         elif time_question and not _has_stated_signals(layout):
             raise DataFileError(time_question)
-        time = time_columns_of(table, time_columns, options)
-        check_times(layout, time, {index for index, name in renamed.items() if not name}, options)
+        time = TimeColumns(time_columns, (HIDDEN_TIME,))
+        if not options.is_undated:
+            time = time_columns_of(table, time_columns, options)
+            check_times(layout, time, {index for index, name in renamed.items() if not name}, options)
         unassigned = [
             column_index
             for column_index in range(layout.width)
@@ -208,7 +223,7 @@ class _Planner:
         if existing is None:
             tags = tag_columns(table, unassigned, options)
         else:
-            columns = column_names(layout, renamed, time_columns, existing, shared)
+            columns = column_names(layout, renamed, time_columns, existing, shared, options)
             tags = table_tag_columns(
                 table,
                 {column_index: columns[column_index] for column_index in unassigned},
@@ -251,7 +266,7 @@ class _Planner:
 
     @cached_property
     def _signals(self) -> list[Signal]:
-        if self.is_export or declared_categories(self.layout.names):
+        if self.is_export or self.options.is_undated or declared_categories(self.layout.names):
             return []
         return find_signals(self.layout, self._shapes, self.tags.indexes)
 
@@ -303,6 +318,20 @@ class _Planner:
             texts[index] = tag_texts(self.table, reader, tags, stored)
         return {index: each for index, each in texts.items() if each}
 
+    def number_tag_texts(self, plan: ImportPlan, stored_tags: StoredTags) -> dict[int, dict[str, str]]:
+        """Return, by column, the texts that replace the numbers in the key of a reference table; see `number_tags`."""
+        if self.columns is None or not self.options.reference:
+            return {}
+        has_commas = any(target.cell_format.decimal == "," for target in plan.targets)
+        decimal = self._decimal or ("," if has_commas else None)
+        texts = {}
+        for position, index in enumerate(self.tags.devices):
+            header = parse_header(self.layout.names[index])
+            if index not in self.types and header.declared not in _STRING_TYPES:
+                tags = dict.fromkeys(key[position] for key in plan.keys if key[position])
+                texts[index] = number_texts(header.text, tags, decimal, partial(stored_tags, self.columns[index]))
+        return {index: each for index, each in texts.items() if each}
+
     def plan(self, source: InputSource, progress: ProgressCallback) -> ImportPlan:
         survey, time_reader = self._final_survey(progress)
         if (tag_question := self._tag_question(survey)) and self.columns is None:
@@ -314,7 +343,7 @@ class _Planner:
         self._check_readings(survey, targets)
         keys = self._summarize_keys(survey, targets)
         is_exported_table = self.columns is not None and bool(declared_categories(self.layout.names))
-        if not (is_exported_table and self.tags.devices) and not any(
+        if not ((is_exported_table or self.options.reference) and self.tags.devices) and not any(
             any(data_type is not None for data_type in summary.data_types or [target.data_type for target in targets])
             for summary in keys.values()
         ):
@@ -406,7 +435,9 @@ class _Planner:
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags
         untouched = sorted(set(self.values) - {*self.renamed, *self.types, *self.stored_types})
-        is_narrow = bool(tags.indexes) and not self.is_export
+        is_narrow = (
+            bool(tags.indexes) and not self.is_export and not (self.options.is_undated and tags.quantity is None)
+        )
         per_key = [
             column_index
             for column_index in self.values

@@ -45,9 +45,10 @@ def _kind_of(form: bytes) -> _CellKind:
 class ShortRecordFiller:
     """Appends the missing separators to the short records of one pass over a file."""
 
-    def __init__(self, layout: FileLayout, *, is_requested: bool) -> None:
+    def __init__(self, layout: FileLayout, *, is_requested: bool, is_undated: bool = False) -> None:
         self._layout = layout
         self._is_requested = is_requested
+        self._fills_words = is_requested and is_undated  # without a time, a row of words can be a record
         self._separator = layout.dialect.separator.encode()
         # Between blanks, an empty cell anywhere makes a record short.
         self._may_fill = len(self._separator) == 1 and self._separator != b" "
@@ -147,11 +148,11 @@ class ShortRecordFiller:
         has_time = count((kinds == time_kind) & (expected == time_kind)) > 0
         is_short = widths < self._layout.width
         has_stray_words = count((kinds == _CellKind.WORD) & (expected >= _CellKind.VALUE)) > 0
-        is_omitting: BoolArray = is_short & has_time & ~has_stray_words
+        is_omitting: BoolArray = is_short & (has_time | self._fills_words) & ~has_stray_words
 
         is_comment = np.frombuffer(data, np.uint8)[offsets[starts]] == ord("#")
         is_header = is_short & ~is_comment & (count(kinds == _CellKind.WORD) > 1) & (count(kinds > _CellKind.WORD) == 0)
-        if is_header.any():  # another table starts here
+        if is_header.any() and not self._fills_words:  # another table starts here
             is_omitting[is_header.argmax() :] = False
             self._may_fill = False
         return is_omitting, kinds[starts + widths - 1].astype(np.int64)

@@ -31,6 +31,7 @@ from iotdb_cluster.cli.import_export.files.times import TimeEvidence, add_time_e
 from iotdb_cluster.cli.import_export.files.values import CellFormat, trim_cells
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.tables.catalog import HIDDEN_TIME
 
 KEYS_MAX = 1_000_000  # different combinations of tags in one file
 
@@ -153,6 +154,7 @@ class FileSurvey:
         first = cells.columns[self.time.indexes[0]][:1]
         if self.rows == 0 and pa.types.is_string(first.type):
             self.time_in_quotes = quoted_mask(first) is not None
+        self.time_in_quotes |= self.time.names == (HIDDEN_TIME,)  # the values alone show whether all cells have quotes
         self.redundant = {
             index: repeat
             for index, repeat in self.redundant.items()

@@ -9,7 +9,12 @@ from dataclasses import replace
 from iotdb_cluster.cli.import_export.files.added_columns import exclusion_remedy
 from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice
 from iotdb_cluster.cli.import_export.files.codes import is_flags_name
-from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, column_reference
+from iotdb_cluster.cli.import_export.files.column_roles import (
+    CellShape,
+    classify_columns,
+    column_reference,
+    resolve_column,
+)
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -30,8 +35,13 @@ def time_name(columns: ColumnsByName) -> str:
     return next((name for name, column in columns.items() if column.category is Category.TIME), TIME_COLUMN)
 
 
-def declared_time_name(layout: FileLayout) -> str:
-    """Return the name for the time column of a new table."""
+def declared_time_name(layout: FileLayout, options: Options) -> str:
+    """Return the name for the time column of a new table. That of a reference table keeps its own, such as `since`."""
+    if options.reference and len(options.time) == 1:
+        return (
+            parse_header(layout.names[resolve_column(options.time[0], layout.names, "--time")]).text.lower()
+            or TIME_COLUMN
+        )
     headers = map(parse_header, layout.names)
     return next((header.text.lower() for header in headers if header.category is Category.TIME), TIME_COLUMN)
 
@@ -116,13 +126,18 @@ def _check_case(layout: FileLayout, spellings: Mapping[int, str], renamed: Mappi
 
 
 def column_names(
-    layout: FileLayout, renamed: Mapping[int, str], time: Sequence[int], existing: ColumnsByName, shared: ColumnNames
+    layout: FileLayout,
+    renamed: Mapping[int, str],
+    time: Sequence[int],
+    existing: ColumnsByName,
+    shared: ColumnNames,
+    options: Options,
 ) -> dict[int, str]:
     """Return the table's column for each column of the file other than the time."""
     names = {index: name for index, name in enumerate(_header_names(layout, renamed)) if index not in time}
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     indexes = sorted(names, key=lambda index: not renamed.get(index))
-    reserved = time_name(existing) if existing else declared_time_name(layout)
+    reserved = time_name(existing) if existing else declared_time_name(layout, options)
     spellings = {index: shared.spelled.get(names[index], names[index]) for index in indexes}
     _check_case(layout, spellings, renamed)
     assigned = shared.assign(list(spellings.values()), reserved)
@@ -231,7 +246,11 @@ def _value_columns(plans: Sequence[ImportPlan], split: Collection[str]) -> Itera
                 exact.add(name)
     for plan in plans:
         for target in plan.targets if plan.tags.quantity is None else ():
-            if parse_header(target.header).category is Category.ATTRIBUTE and target.data_type is ClientType.STRING:
+            if (
+                parse_header(target.header).category is Category.ATTRIBUTE
+                and target.data_type is ClientType.STRING
+                and not plan.time_reader.options.reference
+            ):
                 attributes.add(target.measurement)
             if plan.schema_types and target.measurement not in types:
                 types[target.measurement] = {plan.schema_types[target.column_index]}
@@ -251,7 +270,8 @@ def _value_columns(plans: Sequence[ImportPlan], split: Collection[str]) -> Itera
 
 def explicit_definition(plan: ImportPlan) -> list[TableColumn]:
     """Return the columns of a new table in order, if its first rows would create it differently; otherwise none."""
-    if plan.target_table is None or not (plan.target_table.split_columns or declared_categories(plan.layout.names)):
+    is_special = plan.time_reader.options.reference or declared_categories(plan.layout.names)
+    if plan.target_table is None or not (plan.target_table.split_columns or is_special):
         return []
     positions = {target.measurement: target.column_index for target in plan.targets}
     positions |= zip(plan.target_table.tags, plan.tags.devices, strict=True)
@@ -267,7 +287,7 @@ def reconcile_table_plans(
     earlier: Mapping[str, str] | None = None,
 ) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
-    time = declared_time_name(plans[0].layout)
+    time = declared_time_name(plans[0].layout, plans[0].time_reader.options)
     columns = dict(existing) or {time: TableColumn(time, ClientType.TIMESTAMP, Category.TIME)}
     for plan, target_table in _with_tables(plans):
         for name in (*target_table.name_tags, *target_table.tags):

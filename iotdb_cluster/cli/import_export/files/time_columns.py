@@ -79,7 +79,8 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     ]
     indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names)) or tuple(unreadable[:1])
     if not indexes:
-        raise DataFileError(f"no time column was found among {', '.join(names)}: use --time NAME")
+        advice = "use --time NAME, or for a list without times, --reference with a new --table"
+        raise DataFileError(f"no time column was found among {', '.join(names)}: {advice}")
     return TimeChoice(indexes, question)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
@@ -268,3 +269,11 @@ def text_column(strings: Any) -> Column:
     return Column(
         DataType.TEXT, TextColumn(offsets.astype(np.int64), b"" if data is None else data.to_pybytes()), valid
     )
+
+
+def blank_rows(columns: Sequence[Any]) -> BoolArray:
+    """Find rows in which every cell is empty, as spreadsheets leave them below a table."""
+    blank = np.ones(len(columns[0]), np.bool_)
+    for column in columns:
+        blank &= ~to_mask(pc.not_equal(trim_cells(column), ""))
+    return blank

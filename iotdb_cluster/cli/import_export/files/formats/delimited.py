@@ -64,7 +64,7 @@ def _text_table(
     watch_quotes = coding.quoting is CsvQuoting.STANDARD and options.quoting is None
 
     def parts(progress: ProgressCallback) -> Iterator[InputPart]:
-        filler = ShortRecordFiller(layout, is_requested=options.pad_short_rows)
+        filler = ShortRecordFiller(layout, is_requested=options.pad_short_rows, is_undated=options.is_undated)
         with closing(TextReader(source.path, coding)) as reader:
             for block in body.rows(read_blocks(reader, layout.dialect, layout.offset, layout.line)):
                 if watch_quotes and has_backslash_style(block.data):
