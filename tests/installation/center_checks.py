@@ -7,6 +7,7 @@ from random import Random
 from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Row, States, Violation, check_rows
 from tests.installation.readers import Reader
+from tests.installation.reference_checks import check_sent_references
 from tests.installation.state import FIRST_NAMES, SideRows
 from tests.installation.views import rows_of
 
@@ -29,6 +30,7 @@ async def check_center(installation: Installation, rng: Random) -> None:
     for name in sorted(model.copies.keys() - {"rooms"}):
         side = defined.side_tables.get(name, SideRows(0))
         await check_copy(name, list(side.live.values()), side.expired, {})
+    await check_sent_references(installation, reader)
 
     if not model.has_view_break:
         for name, view in defined.views.items():

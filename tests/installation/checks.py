@@ -17,6 +17,7 @@ from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
 from tests.installation.queries import ALL_ROWS
 from tests.installation.readers import Reader
+from tests.installation.reference_checks import check_references
 from tests.installation.sessions import Sessions, retry, until
 from tests.installation.side_tables import SideTable
 from tests.installation.state import FIRST_NAMES, Definitions
@@ -76,6 +77,7 @@ async def check_edge(installation: Installation, rng: Random) -> None:
     await check_customers_views(installation, customer)
 
     await _check_side_tables(installation, rng)
+    await check_references(rng, Reader("the operator", edge), "cold", defined, rows)
     await check_gaps(installation)
     await check_definitions(installation)
 
@@ -165,6 +167,8 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
         )
     for name in list(installation.defined.side_tables):
         await SideTable(installation, name, rng).drop()
+    for name in installation.defined.references.tables:
+        await edge.execute(f"DROP TABLE IF EXISTS cold.{name}")
     await edge.execute("DROP DATABASE IF EXISTS archive")
     await edge.execute("DROP MQTT RULE rooms")
     await installation.center.execute("DROP SITE IF EXISTS depot")

@@ -58,7 +58,7 @@ async def check_database_definition(edge: Sessions, database: str, defined: Defi
     await check_table_definition(edge, database, defined)
 
     def is_modelled(name: str) -> bool:
-        return name.partition("_")[0] not in defined.side_tables
+        return name.partition("_")[0] not in (*defined.side_tables, *defined.references.tables)
 
     table = defined.names_in(database)["table"]
     expected = {table.partition(".")[2]: defined.ttl_ms, "saved": None} | dict.fromkeys(defined.alerts)

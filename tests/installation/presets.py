@@ -100,4 +100,9 @@ PRESETS = {
         undo_correction crash blackout power_cut isolate move_slot read_only back_up restore_copy""",
         {"has_alerts": (True,), "alerts": ((ON_VALUES, ON_SILENCE),), "center_nodes": (1,)},
     ),
+    "references": Preset(
+        "change_references undo_drop restore_copy restore_cluster roll_back_edge",
+        "change_defaults rename_column crash power_cut move_slot resize cut_line disturb_requests restore_center",
+        {"center_nodes": (1,)},
+    ),
 }

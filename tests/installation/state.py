@@ -10,6 +10,7 @@ from tests.installation.firmware import Rule
 from tests.installation.grants import AccessModel
 from tests.installation.model import Insert, Key, Row, States
 from tests.installation.queries import Condition, Result
+from tests.installation.references import References
 from tests.installation.subjects import Subject
 from tests.installation.views import ViewModel
 
@@ -50,6 +51,7 @@ class Definitions:
     secrets: dict[str, str] = field(default_factory=dict)  # by unit; the others have chosen passwords
     secret_name: str = ""
     side_tables: dict[str, SideRows] = field(default_factory=dict)
+    references: References = field(default_factory=References)
     documents: Result = field(default_factory=list)
 
     @property

@@ -99,7 +99,8 @@ def _target_only_tables(
         copied = catalog.get(database, set())
         if database in _SYSTEM_DATABASES or copied is None or not selection.may_reach(backquoted(database)):
             continue
-        names = [first_cell(row) for row in _selected_tables(target, database, selection) if not _is_view(row)]
+        rows = _selected_tables(target, database, selection)
+        names = [first_cell(row) for row in rows if not _is_view(row) and row.get("tabletype") != "REFERENCE TABLE"]
         yield from (f"{database}.{name}" for name in names if name not in copied)
 
 
@@ -119,6 +120,9 @@ def _list_tables(
         name = first_cell(row)
         if row.get("tabletype") == "MATERIALIZED VIEW":  # its oldest rows may not be computable any more
             state.note(f"materialized view {database}.{name}: its rows are copied to an ordinary table")
+        elif row.get("tabletype") == "REFERENCE TABLE":
+            state.error(f"reference table {database}.{name}: copy it with iotdb export, and iotdb import --reference")
+            continue
         elif _is_view(row):
             state.note(f"view {database}.{name}: create it again on the target")
             continue

@@ -59,7 +59,7 @@ _CONTINUED_BY = {
     word: re.compile(pattern)
     for words, pattern in (
         ("SELECT WITH VALUES (", _BEFORE_QUERY),
-        ("TABLE", rf"{_BEFORE_QUERY}|(?:.* )?(?:CREATE|ALTER|DROP|FOR|OVERWRITE)"),
+        ("TABLE", rf"{_BEFORE_QUERY}|(?:.* )?(?:CREATE(?: REFERENCE)?|ALTER|DROP|FOR|OVERWRITE)"),
         ("FROM", rf"{_BEFORE_QUERY}|UPDATE\b.*|(?:DELETE|REVOKE|UNSET|DEACTIVATE)\b(?!.*\bFROM\b).*|.* DISTINCT"),
         ("ALTER DROP", _BEFORE_ALTERATION),
         ("SET", rf"{_BEFORE_ALTERATION}|UPDATE {_NAME}"),
@@ -77,7 +77,7 @@ _FINISHED = re.compile(
 _QUERY = re.compile(r"(?:\(|(?:SELECT|FROM|WITH|VALUES|TABLE|EXPLAIN)\b)(?!.*\bINTO\b)")
 _HARMLESS = re.compile(
     r"(?:SHOW|LIST|COUNT|DESC|DESCRIBE|CLEAR|TRACING|COMMENT|REFRESH(?!.* WHERE )) .*|(?:FLUSH|MERGE|FULL MERGE)\b.*"
-    rf"|CREATE TABLE .*\).*|CREATE (?!TABLE|.*\b(?:SELECT|VIEW|RULE|ALERT)\b)\w+ .*"
+    rf"|CREATE (?:REFERENCE )?TABLE .*\).*|CREATE (?!TABLE|REFERENCE|.*\b(?:SELECT|VIEW|RULE|ALERT)\b)\w+ .*"
     r"|(?:GRANT|REVOKE) .* (?:TO|FROM|ON) .*"
     rf"|SET (?:STORAGE|SYSTEM|DEVICE|SCHEMA) .*|SET TTL TO {_NAME} \S+|UNSET .*|ALTER TABLE {_NAME} ADD COLUMN .*"
 )

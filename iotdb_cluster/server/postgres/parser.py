@@ -28,7 +28,17 @@ _WRITES = {
     *("import", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
     *("flush", "purge", "replay", "undo", "vacuum", "verify"),
 }
-_CREATED_OBJECTS = ("database", "link", "materialized view", "mqtt rule", "role", "site", "user", "view")
+_CREATED_OBJECTS = (
+    "database",
+    "link",
+    "materialized view",
+    "mqtt rule",
+    "reference table",
+    "role",
+    "site",
+    "user",
+    "view",
+)
 _LISTINGS = ("links", "sites")
 _TABLE_STATEMENTS = {
     **dict.fromkeys(("ANALYSE", "ANALYZE", "CLUSTER", "REINDEX", "VACUUM"), ""),

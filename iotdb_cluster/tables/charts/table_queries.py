@@ -82,6 +82,8 @@ class TableChart:
         self._reach = reach
         self._table = table
         self._fields = charted_fields(reach.chart, table)
+        if table.is_reference:
+            raise semantic_error(f"{table.name} is a reference table, which has no readings to chart: open it in Query")
         if not table.fields:
             raise semantic_error(f"{table.name} has no fields to chart")
         if not any(column.category is Category.TIME for column in table.columns):

@@ -14,6 +14,7 @@ from tests.installation.grants import ANY
 from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Violation, check_rows
 from tests.installation.readers import Reader, check_changing_rows, check_groups
+from tests.installation.reference_checks import check_references
 from tests.installation.refusals import NO_PRIVILEGE, NO_TABLE
 from tests.installation.sessions import until
 from tests.installation.set_up import define_alert, define_saved_query, define_view
@@ -56,6 +57,7 @@ async def _copy_database(installation: Installation, rng: Random, backup: Backup
     await check_views(reader, edge, "rescued", defined, rows, {})
     await check_episodes(installation, "rescued", defined, rows)
     await check_database(installation, rng, reader, "rescued", defined, rows)
+    await check_references(rng, reader, "rescued", defined, rows)
     if pumps := defined.side_tables.get("pumps"):
         states = {key: {row} for key, row in pumps.live.items()}
         check_rows(reader.name, await reader.rows(FIRST_NAMES | {"table": "rescued.pumps"}), states)

@@ -10,6 +10,7 @@ import { age, formatTime } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
+import { isReference } from "../schema/tables.js";
 import { openAddChart } from "../screens/add_chart.js";
 import { NodeUnreachable, withTimeout } from "../server.js";
 import { repeat } from "../ticking.js";
@@ -34,6 +35,8 @@ const subjectOf = ({ paths, table, fields, filters }) => JSON.stringify([paths, 
 const countedBy = (selection) =>
   JSON.stringify([subjectOf(selection), selection.silence, selection.until, selection.mode === "silent"]);
 const notice = (text) => make("p", { class: "soft" }, text);
+const showRows = ({ database, name }, others) =>
+  location.assign(linkTo("query", { database, preview: name, ...others }));
 
 export function showExplore(view, params, updateUrl) {
   const explorer = new Explorer(view, params, updateUrl);
@@ -71,9 +74,12 @@ class Explorer {
     fill(view, opener, side, this.stage);
     this.sidebar = new Sidebar(side, {
       onSeries: (path) => this.togglePath(path),
-      onField: (table, field) => this.toggleInTable(table, "fields", field),
-      onValue: (table, column, value) => this.toggleInTable(table, "filters", [column, value]),
-      onPreview: (table) => location.assign(linkTo("query", { database: table.database, preview: table.name })),
+      onField: (table, field) => (isReference(table) ? showRows(table) : this.toggleInTable(table, "fields", field)),
+      onValue: (table, ...filter) =>
+        isReference(table)
+          ? showRows(table, { where: JSON.stringify(filter) })
+          : this.toggleInTable(table, "filters", filter),
+      onPreview: (table) => showRows(table),
       isOpen: (id) => this.contains(id),
     });
     this.draw();

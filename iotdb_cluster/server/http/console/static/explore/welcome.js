@@ -3,7 +3,7 @@
 import { linkTo } from "../address.js";
 import { button, empty, make } from "../dom.js";
 import { lastNode, parentPath } from "../schema/paths.js";
-import { listTables, shellWord } from "../schema/tables.js";
+import { isReference, listTables, shellWord } from "../schema/tables.js";
 import { nodeUrl, records, user } from "../server.js";
 
 const SUGGESTIONS_MAX = 6; // of each model
@@ -29,7 +29,7 @@ export async function welcome(select, signal) {
       "div",
       { class: "devices" },
       tables
-        .filter(({ kind }) => kind !== "alert")
+        .filter((table) => table.kind !== "alert" && !isReference(table))
         .slice(0, SUGGESTIONS_MAX)
         .map((table) => button(`${table.database}.${table.name}`, () => select({ table }), { symbol: "table" })),
     ),

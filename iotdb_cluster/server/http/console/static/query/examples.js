@@ -2,7 +2,7 @@
 
 import { isNumeric } from "../formats.js";
 import { FUTURE_START_SQL } from "../present.js";
-import { SYSTEM_DATABASE, listColumns, listTables } from "../schema/tables.js";
+import { SYSTEM_DATABASE, filterConditions, isReference, listColumns, listTables, where } from "../schema/tables.js";
 import { mayMaintain } from "../server.js";
 import { sqlName } from "./vocabulary.js";
 
@@ -12,21 +12,24 @@ const TREE_EXAMPLES = [
   ["Count series per database", "COUNT TIMESERIES root.** GROUP BY LEVEL = 1"],
 ];
 
-/** Returns a query for the latest rows of a table, with one field or else all. */
-export async function latestRows(table, field) {
+/** Returns a query for the latest rows of a table, with one field or else all. `filters` are those of a chart. */
+export async function latestRows(table, field, filters = []) {
   const columns = await listColumns(table);
   const time = columns.find(({ category }) => category === "TIME");
   const chosen = columns.filter((column) => column === time || column.category === "TAG" || column.name === field);
   const items = field ? chosen.map(({ name }) => sqlName(name)).join(", ") : "*";
-  const order = time ? ` ORDER BY ${sqlName(time.name)} DESC` : ""; // a saved query may have no time
-  return `SELECT ${items} FROM ${sqlName(table.name)}${order} LIMIT 1000`;
+  const tags = columns.filter(({ category }) => category === "TAG").map(({ name }) => sqlName(name));
+  // An undated reference table has no time, and a saved query may have neither that nor tags.
+  const keys = time ? [`${sqlName(time.name)} DESC`] : tags;
+  const order = keys.length ? ` ORDER BY ${keys.join(", ")}` : "";
+  return `SELECT ${items} FROM ${sqlName(table.name)}${where(filterConditions(filters))}${order} LIMIT 1000`;
 }
 
 async function tableExamples(table) {
   const columns = await listColumns(table);
   const names = (test) => columns.filter(test).map(({ name }) => sqlName(name));
   const [time] = names(({ category }) => category === "TIME");
-  if (!time) return [[`Rows of ${table.name}`, await latestRows(table)]];
+  if (!time || isReference(table)) return [[`Rows of ${table.name}`, await latestRows(table)]];
   const [field] = names(({ type }) => isNumeric(type));
   const [tags, from] = [names(({ category }) => category === "TAG"), `FROM ${sqlName(table.name)}`];
   return [
@@ -48,7 +51,8 @@ async function tableExamples(table) {
 export async function examplesOf(database) {
   const running = (sql) => (mayMaintain() ? [["List running queries", sql]] : []);
   if (database === undefined) return [...TREE_EXAMPLES, ...running("SHOW QUERY PROCESSLIST")];
-  const [table] = database === SYSTEM_DATABASE ? [] : await listTables(database);
+  const tables = database === SYSTEM_DATABASE ? [] : await listTables(database);
+  const table = tables.find((each) => !isReference(each)) ?? tables[0];
   const first = table ? await tableExamples(table) : [["List databases", "SHOW DATABASES"]];
   return [...first, ["List tables", "SHOW TABLES DETAILS"], ...running("SHOW QUERIES")];
 }

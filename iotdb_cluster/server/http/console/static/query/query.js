@@ -2,9 +2,10 @@
 
 import { button, dropDown, empty, fill, make, note, refill } from "../dom.js";
 import { countOf, formatSecond, span } from "../formats.js";
+import { selectionOf } from "../explore/selection.js";
 import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId } from "../schema/table_nodes.js";
-import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
+import { SYSTEM_DATABASE, isReference, listDatabases, quoteString } from "../schema/tables.js";
 import { lastNode, parentPath } from "../schema/paths.js";
 import { rows, user } from "../server.js";
 import { timeZone } from "../zone.js";
@@ -99,9 +100,10 @@ export function showQuery(view, params, updateUrl) {
     completion.close();
   }
 
-  async function preview(table, field) {
+  async function preview(table, field, filters) {
+    if (isReference(table)) resultPanel.dataset.tab = "Table";
     try {
-      take(await latestRows(table, field), table.database);
+      take(await latestRows(table, field, filters), table.database);
       run();
     } catch (error) {
       note(error.message, true);
@@ -326,7 +328,8 @@ export function showQuery(view, params, updateUrl) {
     asking?.abort();
     editor.text = newParams.get("sql") ?? "";
     selectDatabase(newParams.get("database") || undefined);
-    if (database && newParams.has("preview")) preview({ database, name: newParams.get("preview") });
+    if (database && newParams.has("preview"))
+      preview({ database, name: newParams.get("preview") }, undefined, selectionOf(newParams).filters);
   }
 
   fill(

@@ -60,7 +60,9 @@ const fullName = ({ database, name }) => `${database}.${name}`;
 
 export async function searchTables(section, text, host, signal) {
   const matches = (name) => name.includes(text.toLowerCase());
-  const tables = (await listTables(undefined, signal)).filter((table) => matches(fullName(table)));
+  const listed = new Map((await listTables(undefined, signal)).map((table) => [tableRowId(table), table]));
+  const tables = [...listed.values()].filter((table) => matches(fullName(table)));
+  const tableOf = ({ table }) => listed.get(tableRowId(table)) ?? table;
   const columns = (await findColumns(text, signal)).filter(
     ({ table, category }) => category !== "TIME" && !matches(fullName(table)),
   );
@@ -73,7 +75,7 @@ export async function searchTables(section, text, host, signal) {
   await appendPages(
     section,
     fixedListing(columns),
-    (column) => columnRow(column.table, column, host, `${fullName(column.table)}.${column.name}`),
+    (column) => columnRow(tableOf(column), column, host, `${fullName(column.table)}.${column.name}`),
     PAGE_ROWS,
   );
   return [tables.length && countOf(tables.length, "table"), columns.length && countOf(columns.length, "column")]

@@ -5,7 +5,7 @@ import { tagText } from "../formats.js";
 import { debounce } from "../ticking.js";
 import { fixedListing } from "./listing.js";
 import { appendPages, branch, errorRow, leaf, nameAndDetail, row, textRow } from "./rows.js";
-import { findValues, isLabel, listColumns, listTables } from "./tables.js";
+import { findValues, isLabel, isReference, listColumns, listTables } from "./tables.js";
 
 const VALUES_PER_PAGE = 50;
 const SEARCHABLE_ABOVE = 10; // a tag with more values gets a search field
@@ -29,7 +29,7 @@ export function tableBranch(table, host, isOnlyChild, name = table.name) {
   const [id, detail] = [tableRowId(table), table.kind === "table" ? "" : table.kind];
   return branch({ id, name, detail, symbol: "table", isOpen: isOnlyChild || host.isOpen(id) }, async (below) => {
     const columns = await listColumns(table);
-    const time = columns.find(({ category }) => category === "TIME");
+    const time = !isReference(table) && columns.find(({ category }) => category === "TIME");
     const ordered = [...columns.filter(({ category }) => category === "FIELD"), ...columns.filter(isLabel)];
     const click = () => host.onPreview(table);
     const label = time ? nameAndDetail(time.name, "latest rows") : nameAndDetail("rows", "");

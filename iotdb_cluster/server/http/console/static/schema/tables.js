@@ -8,6 +8,7 @@ import { listing } from "./listing.js";
 
 export const SYSTEM_DATABASE = "information_schema";
 const CATALOG_ROWS_MAX = 20_000;
+const KINDS = { "BASE TABLE": "table", "REFERENCE TABLE": "reference", "MATERIALIZED VIEW": "rollup", ALERT: "alert" };
 
 export const quoteName = (name) => `"${name.replaceAll('"', '""')}"`;
 export const quoteString = (text) => `'${text.replaceAll("'", "''")}'`;
@@ -44,6 +45,9 @@ const contains = (expression, text) => `strpos(lower(${expression}), lower(${quo
 /** Returns whether a column describes devices, which tags and attributes do. */
 export const isLabel = ({ category }) => category === "TAG" || category === "ATTRIBUTE";
 
+/** Returns whether a table of `listTables` holds facts, which are shown as rows and never charted. */
+export const isReference = ({ kind }) => kind === "reference";
+
 const readCatalog = (sql, signal) => tuples(sql, CATALOG_ROWS_MAX, signal, SYSTEM_DATABASE);
 
 /** Returns the names of the user's databases, without information_schema. */
@@ -61,7 +65,7 @@ export async function listTables(database, signal) {
   const tables = (await readCatalog(sql, signal)).map(([database, name, type]) => ({
     database,
     name,
-    kind: { "BASE TABLE": "table", "MATERIALIZED VIEW": "rollup", ALERT: "alert" }[type] ?? "view",
+    kind: KINDS[type] ?? "view",
     isSavedQuery: type === "VIEW",
   }));
   const rank = ({ kind }) => Number(kind === "alert");
