@@ -251,6 +251,7 @@ bench-grants: RUN = bench.requests.grants ACCOUNTS PARTS SAMPLE ## the cost of g
 bench-hold: RUN = bench.history.hold ## HOLD over a year of 10,000 signals, compared with DuckDB
 bench-interfaces: RUN = bench.requests.interfaces PARTS ## executemany, ASOF JOIN and the shell's printing, beside peers
 bench-idle: RUN = bench.cluster.idle ## the CPU time of three idle nodes, compared with release 0.9.0
+bench-joins: RUN = bench.history.joins PARTS ## materialized views with joins: their fill, a changed fact, a live fleet
 bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, compared with ClickHouse
 bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
