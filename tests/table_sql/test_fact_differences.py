@@ -6,7 +6,7 @@ import random
 import pyarrow as pa
 import pytest
 
-from iotdb_cluster.table_sql.views.facts import fact_differences
+from iotdb_cluster.table_sql.views.facts import fact_differences, filled_facts
 
 KEYS = [("a", "x"), ("a", None), ("a", ""), (None, "x"), ("b", "y")]
 SCHEMA = pa.schema(
@@ -56,3 +56,19 @@ def test_the_differences_are_exactly_the_keys_and_times_with_other_facts(is_date
                 before, after = (facts_at(rows, key, time if is_dated else 0) for rows in (old, new))
                 listed = [is_new for other, low, high, is_new in ranges if other == key and low <= time <= high]
                 assert listed == ([] if before == after else [before is None]), (seed, key, time)
+
+
+def test_each_filled_row_has_the_facts_of_its_period():
+    for seed in range(100):
+        rng = random.Random(seed)
+        rows = random_rows(rng, range(0, 10, 2)) if seed else {}
+        filled, ends = filled_facts(as_table(rng, rows), 2, is_dated=True)
+        periods = [(*row.values(), end) for row, end in zip(filled.to_pylist(), ends.tolist(), strict=True)]
+        for key in KEYS:
+            for time in range(-2, 12):
+                found = [
+                    [None if value is None else repr(value) for value in (owner, price)]
+                    for since, *other, owner, price, end in periods
+                    if tuple(other) == key and since <= time <= end
+                ]
+                assert found == list(filter(None, [facts_at(rows, key, time)])), (seed, key, time)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Protocol
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.trackers import ViewClaim
@@ -22,8 +21,8 @@ class Dependency(Protocol):
     async def extension(self, claim: ViewClaim, derived: ViewChanges, /) -> ViewChanges:
         """Return what else is stale, given what earlier dependencies have `derived`. No slice has been read yet."""
 
-    async def record_release(self, claim: ViewClaim, stale: Intervals, /) -> None:
-        """Note that the extension has reached the trackers. Slices may have computed the `stale` times."""
+    async def record_release(self, claim: ViewClaim, /) -> None:
+        """Note that the extension has reached the trackers."""
 
 
 class ChangedAttributes:
@@ -40,5 +39,5 @@ class ChangedAttributes:
         extent = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices)
         return ViewChanges((), (DeviceChange.of(extent, devices),))
 
-    async def record_release(self, _claim: ViewClaim, _stale: Intervals) -> None:
+    async def record_release(self, _claim: ViewClaim) -> None:
         """It remembers nothing between claims."""

@@ -7,7 +7,7 @@ import math
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.time_ranges import intersect
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.views.changes import ViewChanges
@@ -73,7 +73,7 @@ class FrozenReadings:
             times = await reads.dependent_times(((INT64_MIN, start - 1),), GroupScope(groups))
         return ViewChanges(times) if groups.is_all else ViewChanges((), (DeviceChange.of(times, selectors),))
 
-    async def record_release(self, claim: ViewClaim, _stale: Intervals) -> None:
+    async def record_release(self, claim: ViewClaim) -> None:
         self._followed = claim.ids
         self.has_work = False
 

@@ -94,8 +94,8 @@ def _by_period(differences: FactDifferences) -> Iterator[np.ndarray]:
 class JoinedChanges:
     """The dependency of a view on its joined tables. `tracked` has their sources, in the order of the query.
 
-    A write to a reference table counts only where it differs from a copy. Slices read the table itself, so they can
-    see a value that is gone by the next claim. At the `exposed` times of such slices, each write counts in full.
+    A write to a reference table counts only where it differs from a copy, which the slices read instead of the table.
+    If the rows of the view may reflect other facts than that copy, each write of the next claim counts in full.
     """
 
     def __init__(
@@ -109,14 +109,14 @@ class JoinedChanges:
         pairs = zip(self._reads.plan.joined, writer.binding.joined, strict=True)
         self._sides = [_Side(joined, bound.database_id, writer.windows.grid) for joined, bound in pairs]
         self.tracked = tuple(side.tracked for side in self._sides)
-        self._copies = {
-            side: ReferenceCopy(services, side.joined.table, side.joined.value_ids, self._reads.query_devices)
-            for side in self._sides
-            if side.joined.table.is_reference
+        self._reads.copies = self._copies = {
+            joined.table.id: ReferenceCopy(services, joined.table, joined.value_ids, self._reads.query_devices)
+            for joined in self._reads.plan.joined
+            if joined.table.is_reference
         }
         self._followed: object = None  # identifies the last claim whose changes have reached the copies
-        self._exposed = ALL_TIME
-        self._has_loaded = False  # since the last claim, so a copy may have changes that no row reflects
+        self._is_reflected = False  # whether the view and its trackers reflect the copies
+        self._has_loaded = False  # since the last claim, so a copy may have changes that are still pending
 
     @property
     def has_work(self) -> bool:
@@ -131,12 +131,12 @@ class JoinedChanges:
             return ViewChanges()
         losses = self._node.meta.state.losses[-1:]
         has_copies = self._followed == (claim.replaced_ids, losses)
-        exposed = ALL_TIME if self._writer.has_met_other_writers() else self._exposed
-        self._followed, self._exposed, self._has_loaded = None, ALL_TIME, False
+        is_reflected = not self._writer.has_met_other_writers() and self._is_reflected
+        self._followed, self._is_reflected, self._has_loaded = None, False, False
 
         stale, missed = [], []
         for index, side in enumerate(self._sides):
-            found = await self._findings(side, claim.of_joined(index), exposed if has_copies else None)
+            found = await self._findings(side, claim.of_joined(index), has_copies, is_reflected)
             stale += found.stale
             missed += found.missed
         if missed:
@@ -144,19 +144,19 @@ class JoinedChanges:
         self._followed = claim.ids, losses
         return await self._run(self._of_view, stale) if stale else ViewChanges()
 
-    async def _findings(self, side: _Side, claim: ViewClaim, exposed: Intervals | None) -> _Findings:
-        """Translate a table's changes. `exposed` is None if its copy may lack changes that others have released."""
+    async def _findings(self, side: _Side, claim: ViewClaim, has_copy: bool, is_reflected: bool) -> _Findings:
+        """Translate a table's changes. Unless it `has_copy`, that may lack changes which others have released."""
         has_changes = any(tracker.has_changes for tracker in claim.trackers.values())
         possible = await self._run(side.of_rows, claim) if has_changes else _Findings([], [])
-        if (copy := self._copies.get(side)) is None or not (has_changes or exposed is None):
+        copy = self._copies.get(side.joined.table.id)
+        if copy is None or (has_copy and copy.is_loaded and not has_changes):
             return possible
-        if exposed is None or (differences := await copy.update(claim.changes)) is None:
-            self._has_loaded = True
+        if not has_copy or (differences := await copy.update(claim.changes)) is None:
             await copy.load()
+            self._has_loaded |= copy.is_loaded
             return possible
         exact = await self._run(side.of_facts, differences)
-        unsure = [change._replace(times=intersect([change.times, exposed])) for change in possible.stale]
-        return _Findings(exact + unsure, exact)
+        return _Findings(exact if is_reflected else exact + possible.stale, exact)
 
     def _of_view(self, changes: Sequence[JoinedChange]) -> ViewChanges:
         common: Intervals = ()
@@ -168,11 +168,8 @@ class JoinedChanges:
                 common = add_change(by_device, common, change.times, selectors)
         return ViewChanges(common, tuple(by_device))
 
-    async def record_release(self, _claim: ViewClaim, stale: Intervals) -> None:
-        if not self._copies:
-            return
-        exposed = ALL_TIME if self._has_loaded else stale
-        self._exposed = exposed if exposed and await self._may_have_new_facts() else ()
+    async def record_release(self, _claim: ViewClaim) -> None:
+        self._is_reflected = not (self._has_loaded and await self._may_have_new_facts())
 
     async def _may_have_new_facts(self) -> bool:
         """Return whether a reference table may have changed since the claim."""
@@ -181,6 +178,6 @@ class JoinedChanges:
             if response.tracker is None or response.is_receiving or response.tracker.joined_sources != self.tracked:
                 return True
             for side, tracker in zip(self._sides, response.tracker.joined or (), strict=True):
-                if side in self._copies and tracker.has_changes:
+                if side.joined.table.is_reference and tracker.has_changes:
                     return True
         return slots_version != self._node.meta.state.members_changed

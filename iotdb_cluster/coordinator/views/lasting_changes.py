@@ -49,5 +49,5 @@ class LastingChanges:
         common = unite([await reads.dependent_times(changes.common), passed, self.unfinished])
         return ViewChanges(common, tuple(by_device))
 
-    async def record_release(self, claim: ViewClaim, _stale: Intervals) -> None:
+    async def record_release(self, claim: ViewClaim) -> None:
         self._extended = claim.ids

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
+import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -20,11 +21,22 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.scans.interface import BatchCursor, DeviceFilter, DeviceList, ListForm, TableScan
 
 
+class JoinedScope(NamedTuple):
+    """The devices of a joined table that a slice needs. `keys` has its tag for each label that the `scope` tests.
+
+    `facts` are the needed rows of a reference table, if they are in memory.
+    """
+
+    keys: Mapping[int, TableColumn]
+    scope: GroupScope
+    facts: pa.Table | None
+
+
 class ViewJoins(NamedTuple):
-    """Resolves the names in a view's query. `keys` has, by joined table, the tags that equal keys of the view."""
+    """Resolves the names in a view's query, and has the `scopes` of its joined tables by id."""
 
     lookup: Callable[[str | None, str], Table]
-    keys: Mapping[int, Mapping[int, TableColumn]]
+    scopes: Mapping[int, JoinedScope]
 
 
 class ScopedReader(ClusterTableReader):
@@ -59,6 +71,11 @@ class ScopedReader(ClusterTableReader):
             return self.joins.lookup(database, name)
         return structs.replace(self._table, database=database or self._table.database, name=name.lower())
 
+    def system_rows(self, table: Table) -> Steps[pa.Table]:
+        if self.joins is None:
+            return (yield from super().system_rows(table))
+        return self.joins.scopes[table.id].facts
+
     def scan(self, request: TableScan) -> BatchCursor:
         cursor = super().scan(request)
         return cursor if self._settlement is None else self._settlement.cursor(request, cursor)
@@ -74,20 +91,19 @@ class ScopedReader(ClusterTableReader):
         if self._settlement is not None:  # states are kept by device, and dropped by tags
             columns = {*wanted.columns, *(tag.name for tag in table.tags)}
             wanted = replace(wanted, columns=columns, short_form=ListForm.COMPLETE)
-        keys = self._keys if self.joins is None else self.joins.keys.get(table.id, self._keys)
-        if self._scope.is_all or (self._keys and not keys):
+        own = JoinedScope(self._keys, self._scope, None)
+        keys, scope, _ = own if self.joins is None else self.joins.scopes.get(table.id, own)
+        if scope.is_all:
             return (yield from super().devices(table, wanted))
 
         tags = dict(wanted.tags)
         for label, column in keys.items():
-            if column.category is Category.TAG and (values := self._scope.chosen.values_of(label)):
+            if column.category is Category.TAG and (values := scope.chosen.values_of(label)):
                 tags[column.name] = values
         columns = {*wanted.columns, *(column.name for column in keys.values())}
         wanted = replace(wanted, tags=tags, columns=columns, short_form=ListForm.COMPLETE)
         listed = yield from super().devices(table, wanted)
-        if len(keys) < len(self._keys):  # a joined device can match rows of several groups
-            return listed
 
         labels = {label: listed.labels[column.name] for label, column in keys.items()}
-        is_inside = self._scope.matches(labels, len(listed))
+        is_inside = scope.matches(labels, len(listed))
         return listed if is_inside.all() else listed.take(np.flatnonzero(is_inside))

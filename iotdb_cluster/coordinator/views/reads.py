@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from functools import partial
 
@@ -31,7 +31,8 @@ from iotdb_cluster.coordinator.views.counter_readers import CounterSourceReader,
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
-from iotdb_cluster.coordinator.views.reader import ScopedReader, ViewJoins
+from iotdb_cluster.coordinator.views.reader import JoinedScope, ScopedReader, ViewJoins
+from iotdb_cluster.coordinator.views.reference_copies import ReferenceCopy
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
@@ -53,7 +54,7 @@ from iotdb_cluster.table_sql.views.counters import (
 )
 from iotdb_cluster.table_sql.views.differences import RowDifferences
 from iotdb_cluster.table_sql.views.held import ViewHold, without_silent_windows
-from iotdb_cluster.table_sql.views.joins import JoinedTable, JoinMargins
+from iotdb_cluster.table_sql.views.joins import JoinedReads, JoinedTable
 from iotdb_cluster.table_sql.views.last_readings import LastReadings, is_defined_for
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, EVERYTHING, GroupScope, LabelChoice, ViewLabels, keys_of
 from iotdb_cluster.table_sql.views.settled_scans import Settlement
@@ -75,7 +76,7 @@ class RollupReads:
 
     `latest_ms` is the highest wall-clock time at which a read has applied the TTLs. The rows have the columns of
     `view`, which include any hidden ones. `last_readings` is set if the view keeps those of its counters. For
-    `ignores_ttls`, see `ScopedReader`.
+    `ignores_ttls`, see `ScopedReader`. Joined tables are read from their `copies`, by id, if they have any.
     """
 
     def __init__(
@@ -90,18 +91,18 @@ class RollupReads:
         self._next_query_id, self._binding = next_query_id, binding
         self.latest_ms = 0
         self.ignores_ttls = False
+        self.copies: Mapping[int, ReferenceCopy] = {}
         self._logged: set[str] = set()  # the warnings about the source's values, of which there are only a few texts
         client, database = f"materialized view {binding.table.full_name}", binding.table.database
         self._session = Session(
             0, binding.owner, binding.derivation.zone, client, CURRENT_DIALECT, tables=True, database=database
         )
         times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
-        lookup = query_lookup(binding.derivation, binding.sources)
+        self._lookup = query_lookup(binding.derivation, binding.sources)
         try:
-            self.plan = plan_rollup(binding.derivation.query, times, lookup)
+            self.plan = plan_rollup(binding.derivation.query, times, self._lookup)
         except CallerError as error:
             raise unsafe_query(error) if binding.joined else error from None
-        self._joins = ViewJoins(lookup, {item.table.id: self._equal_tags(item) for item in self.plan.joined})
         check_result_types(binding, self.plan.columns)
         hidden: tuple[TableColumn, ...] = HIDDEN_COLUMNS if self.plan.counters else ()
         self.last_readings: LastReadings | None = None
@@ -123,11 +124,6 @@ class RollupReads:
         by_id = {column.id: column for column in table.columns}
         return {label: by_id[label] for label in self.plan.key_columns}
 
-    def _equal_tags(self, joined: JoinedTable) -> dict[int, TableColumn]:
-        """Return a joined table's tag for those labels that are keys, in their order."""
-        tags = {joined.equal_labels.get(tag.id): tag for tag in joined.table.tags}
-        return {label: tags[label] for label in self.plan.key_columns if label in tags}
-
     def _reader(
         self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS, settlement: Settlement | None = None
     ) -> ScopedReader:
@@ -139,8 +135,6 @@ class RollupReads:
             )
         reader = ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
         reader.ignores_ttls = self.ignores_ttls
-        if self.plan.joined and table is self._binding.source:
-            reader.joins = self._joins
         return reader
 
     async def query_devices(self, text: str, table: Table, scope: GroupScope) -> ResultSet:
@@ -164,9 +158,9 @@ class RollupReads:
 
         `cutoffs_at` returns the cutoffs at a wall-clock time. With it, steps can begin at the kept frozen readings.
         """
-        extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
         if self.plan.joined:
-            extension = JoinMargins(tuple(item.margins for item in self.plan.joined))
+            return await self._joined_rows(low, high, account, scope)
+        extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
                 lookbacks = await self._nan_gaps(counters, searched, scope).lookbacks(low, high)
@@ -177,6 +171,28 @@ class RollupReads:
             extension = PreviousReadings(lookbacks, reads_frozen=False)
         return await self._select(
             self._call(), self._binding.source, (low, high), account, scope, extension, settlement
+        )
+
+    async def _joined_rows(self, low: int, high: int, account: MemoryAccount, scope: GroupScope) -> list[RowBatch]:
+        scopes = {item.table.id: await self._joined_scope(item, low, high, scope) for item in self.plan.joined}
+        margins = (item.margins if scopes[item.table.id].facts is None else None for item in self.plan.joined)
+
+        def reader_at(now_ms: int) -> ScopedReader:
+            reader = self._reader(self._binding.source, now_ms, scope)
+            reader.joins = ViewJoins(self._lookup, scopes)
+            return reader
+
+        return await self._fetch(self._call(), reader_at, (low, high), account, JoinedReads(tuple(margins)))
+
+    async def _joined_scope(self, joined: JoinedTable, low: int, high: int, scope: GroupScope) -> JoinedScope:
+        """Return what some groups need of a joined table in the windows [low, high]."""
+        tags = {joined.equal_labels.get(tag.id): tag for tag in joined.table.tags}
+        keys = {label: tags[label] for label in self.plan.key_columns if label in tags}
+        if len(keys) < len(self.plan.key_columns):
+            scope = await self._node.world.workers.run(scope.by_some_labels, keys, pool=Pool.LONG)
+        copy = self.copies.get(joined.table.id)
+        return JoinedScope(
+            keys, scope, None if copy is None else await copy.facts(low - joined.lasts, high, keys, scope)
         )
 
     def _counter_reader(

@@ -206,8 +206,7 @@ class ViewRefresher:
             derived |= await self._consequences(changes | derived)
         changes |= derived
         stale = await self._stale_ranges(changes)
-        stale_times = unite([((item.low, item.high),) for item in stale])
-        outstanding = intersect([stale_times, unfrozen])
+        outstanding = intersect([unite([((item.low, item.high),) for item in stale]), unfrozen])
         self._outstanding = subtract(outstanding, untracked)
 
         try:
@@ -216,7 +215,7 @@ class ViewRefresher:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
                 await self._missed.follow_inserts((), result.refreshed)
                 await self._clear_suspects(result)
-                await self._release(claim, result.refreshed, derived, stale_times)
+                await self._release(claim, result.refreshed, derived)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
                 await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
             raise
@@ -229,12 +228,12 @@ class ViewRefresher:
         await self._clear_suspects(result)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._writer.expired.earliest, INT64_MAX),), (self.windows.domain,)])
-        await self._release(claim, unite([result.refreshed, complement(computable)]), derived, stale_times)
+        await self._release(claim, unite([result.refreshed, complement(computable)]), derived)
 
-    async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges, stale: Intervals) -> None:
+    async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges) -> None:
         await self._trackers.release(claim, subtract(refreshed, self._lasting.unfinished), derived)
         for dependency in self._dependencies:
-            await dependency.record_release(claim, stale)
+            await dependency.record_release(claim)
 
     async def _clear_suspects(self, result: RefreshResult) -> None:
         await clear_suspects(self._node, self.binding.table, intersect([result.refreshed, self._missed.unfrozen()]))

@@ -17,7 +17,7 @@ from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Join, JoinKind, PlanNode, TableRead
-from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.table_sql.plan.scans import ScanPlan, SystemRows
 from iotdb_cluster.table_sql.views.windows import RollupWindows
 from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Table, ViewSource
 from iotdb_cluster.tables.errors import semantic_error
@@ -63,14 +63,20 @@ class JoinedTable:
 
 
 @dataclass(frozen=True, slots=True)
-class JoinMargins:
-    """A `PlanExtension` that lets the joined tables be read beyond the time range of an execution."""
+class JoinedReads:
+    """A `PlanExtension` that lets the joined tables be read beyond the time range of an execution.
 
-    margins: tuple[tuple[int, int], ...]
+    It has the `margins` of each one, or None if the reader has selected its rows in memory, as its `system_rows`.
+    """
+
+    margins: tuple[tuple[int, int] | None, ...]
 
     def __call__(self, _workspace: Workspace, query: BoundQuery) -> BoundQuery:
         for scan, margins in zip(query.plan.scans()[1:], self.margins, strict=True):
-            scan.margins = margins
+            if margins is None:
+                scan.form = SystemRows()
+            else:
+                scan.margins = margins
         return query
 
 

@@ -146,6 +146,10 @@ class GroupScope:
                 is_inside &= ~_is_among(keys, self.excluded)
         return is_inside
 
+    def by_some_labels(self, labels: Collection[int]) -> GroupScope:
+        """Return a scope that encloses this one, and tests only some of the labels that are keys."""
+        return GroupScope(self.chosen.renamed({label: label for label in labels}))
+
     def may_overlap(self, other: GroupScope) -> bool:
         return (self.stop is None or other.first < self.stop) and (other.stop is None or self.first < other.stop)
 

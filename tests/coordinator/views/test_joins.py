@@ -5,7 +5,9 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.views import reference_copies
 from iotdb_cluster.coordinator.views.reads import RollupReads
+from iotdb_cluster.coordinator.views.reference_copies import ReferenceCopy
 from tests.coordinator.views.support import DAY, HOUR, insert, refreshed, refuses, start_of_next_hour, status
 from tests.coordinator.views.test_groups import slow_down
 from tests.support.simulated_cluster import Trial
@@ -115,20 +117,39 @@ def test_attribute_of_a_joined_table_is_followed(sql: SqlSession):
     assert refreshed(sql, "v") == [(0, "a", "south")]
 
 
-def test_fact_that_changes_during_a_slice_and_returns_is_not_kept(sql: SqlSession, monkeypatch: pytest.MonkeyPatch):
+@pytest.mark.parametrize("copy_bytes", [0, 10_000])
+def test_fact_that_changes_during_a_slice_and_returns_is_not_kept(sql: SqlSession, monkeypatch, copy_bytes: int):
+    computed_rows = RollupReads.computed_rows
+
     async def read_other_fact(reads: RollupReads, *arguments: Any) -> Any:
-        monkeypatch.undo()
+        monkeypatch.setattr(RollupReads, "computed_rows", computed_rows)
         await sql.rows("INSERT INTO models (meter, rated) VALUES ('a', 1)")
         rows = await reads.computed_rows(*arguments)
         await sql.rows("INSERT INTO models (meter, rated) VALUES ('a', 20)")
         return rows
 
+    monkeypatch.setattr(reference_copies, "COPY_BYTES_MAX", copy_bytes)
     sql("INSERT INTO models (meter, rated) VALUES ('a', 20)")
     create(sql, LOAD)
     monkeypatch.setattr(RollupReads, "computed_rows", read_other_fact)
     insert(sql, [(0, "a", 10)])
-    assert refreshed(sql, "v") == [(0, "a", 10)]
+    assert refreshed(sql, "v") == [(0, "a", 0.5 if copy_bytes else 10)]
     assert refreshed(sql, "v") == [(0, "a", 0.5)]
+
+
+def test_fact_that_arrives_between_a_claim_and_the_copy_is_not_missed(sql: SqlSession, monkeypatch):
+    async def load_later_fact(copy: ReferenceCopy) -> None:
+        monkeypatch.undo()
+        await sql.rows("INSERT INTO models (meter, rated) VALUES ('a', 40)")
+        await copy.load()
+
+    insert(sql, [(0, "a", 10)])
+    sql("INSERT INTO models (meter, rated) VALUES ('a', 20)")
+    create(sql, LOAD)
+    monkeypatch.setattr(ReferenceCopy, "load", load_later_fact)
+    sql(f"ALTER TABLE v SET PROPERTIES TTL={100_000 * DAY}")  # another binding begins without a copy
+    refreshed(sql, "v")
+    assert refreshed(sql, "v") == [(0, "a", 0.25)]
 
 
 def test_fact_outlasts_a_failed_refresh(sql: SqlSession, monkeypatch: pytest.MonkeyPatch):
