@@ -19,12 +19,16 @@ class Recipe(NamedTuple):
     result: str
 
 
-SETUP = _EXAMPLE.findall(PAGE)[0][0]
+def examples(text: str) -> list[Recipe]:
+    return [Recipe(*example) for example in _EXAMPLE.findall(text)]
+
+
+SETUP = examples(PAGE)[0].query
 # By their headings. The second one below a heading has the suffix " 2".
 RECIPES = {
-    section.partition("\n")[0] + (f" {number}" if number > 1 else ""): Recipe(*example)
+    section.partition("\n")[0] + (f" {number}" if number > 1 else ""): example
     for section in PAGE.split("\n### ")[1:]
-    for number, example in enumerate(_EXAMPLE.findall(section), 1)
+    for number, example in enumerate(examples(section), 1)
 }
 
 
