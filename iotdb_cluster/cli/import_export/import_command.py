@@ -51,6 +51,20 @@ def _parse_suffixes(arguments: tuple[str, ...]) -> dict[str, Suffix]:
         raise click.BadParameter("expected COLUMN=unit or COLUMN=hemisphere", param_hint="--suffix") from None
 
 
+def _check_options(files: tuple[str, ...], time_format: str | None, other_options: dict[str, Any]) -> None:
+    from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES  # slow to load
+
+    has_lines = other_options["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
+    if other_options["database"] is None and (other_options["table"] is not None or has_lines):
+        raise click.UsageError("tables and line protocol need --database; --device stores line protocol in the tree")
+    if other_options["reference"] and other_options["table"] is None:
+        raise click.UsageError("--reference needs --database and --table")
+    if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
+        raise click.BadParameter(
+            f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"
+        )
+
+
 def _print_lines(*lines: str) -> None:
     for line in lines:
         click.echo(line)
@@ -157,19 +171,10 @@ def import_command(
 ) -> None:
     """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
     # slow to load
-    from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES
     from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
     from iotdb_cluster.cli.import_export.importer import import_files
 
-    has_lines = other_options["device"] is None and any(name.lower().endswith(LINE_PROTOCOL_SUFFIXES) for name in files)
-    if other_options["database"] is None and (other_options["table"] is not None or has_lines):
-        raise click.UsageError("tables and line protocol need --database; --device stores line protocol in the tree")
-    if other_options["reference"] and other_options["table"] is None:
-        raise click.UsageError("--reference needs --database and --table")
-    if time_format not in (None, *TIME_FORMATS) and "%" not in str(time_format):
-        raise click.BadParameter(
-            f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"
-        )
+    _check_options(files, time_format, other_options)
     zone_name, zone_doubt = (zone, "") if zone else checked_machine_zone()
     try:
         default_zone = zone_info(zone_name)

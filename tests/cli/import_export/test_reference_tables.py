@@ -76,6 +76,24 @@ def test_a_numeric_key_can_be_cast_and_has_one_spelling(db: ImportDatabase) -> N
     assert fetch(db.tables, f"SELECT kw FROM {db.name}.m WHERE CAST(wind AS DOUBLE) = 3.5") == [(60.0,)]
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ("wind,kw", "-,-", "3,25.5", "3.5,60", "10,1800"),
+        ('"wind","kw"', '"3","25.5"', '"3.5","60"', '"10","1800"'),
+    ],
+    ids=["dashes for units", "all in quotes"],
+)
+def test_a_curve_as_programs_save_it(db: ImportDatabase, lines: tuple[str, ...]) -> None:
+    db.load_table(write_lines("f.csv", *lines), *BY_WIND)
+    assert rows(db) == CURVE
+
+
+def test_keys_are_stored_although_no_value_is_known_yet(db: ImportDatabase) -> None:
+    db.load_table(write_lines("f.csv", "turbine,rated", "T1,", "T2,"), *BY_TURBINE)
+    assert [row[0] for row in rows(db)] == ["T1", "T2"]
+
+
 def test_codes_stay_as_they_are_written(db: ImportDatabase) -> None:
     name = write_lines("f.csv", "position,kw", "1.1,1", "1.10,2")
     assert "1.1 and 1.10 are the same number" in db.load_table(name, "--reference", "--tag", "position", code=1)

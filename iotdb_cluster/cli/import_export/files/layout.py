@@ -202,8 +202,10 @@ def _is_subheader(row: SampleRow) -> bool:
 def _has_only_units(row: SampleRow, following: SampleRow) -> bool:
     """Like `_is_subheader` for an undated table, whose rows can consist of words: each unit is above a number."""
     pairs = zip(map(str.strip, row.cells), map(str.strip, following.cells), strict=False)
-    filled = [(cell, below) for cell, below in pairs if cell not in ("", "-")]
-    return bool(filled) and all(_UNIT.fullmatch(cell) and _VALUE.match(below) for cell, below in filled)
+    filled = [(cell, below) for cell, below in pairs if cell]
+    return bool(filled) and all(
+        cell == "-" or (_UNIT.fullmatch(cell) and _VALUE.match(below)) for cell, below in filled
+    )
 
 
 def _cell_kinds(row: SampleRow) -> str:
