@@ -248,7 +248,8 @@ def as_shown(cell: object) -> str:
 
 def test_documented_table_query_examples_give_the_results_shown(utc_session: agree.TableClient):
     docs = Path(__file__).parents[2] / "docs"
-    pages = "".join((docs / f"{name}.md").read_text() for name in ("table-queries", "table-select", "saved-queries"))
+    names = "table-queries", "table-select", "saved-queries", "reference-tables"
+    pages = "".join((docs / f"{name}.md").read_text() for name in names)
     examples = re.findall(r"```sql\n(.*?);\n```\n\n((?:\|[^\n]*\n)*)(?:```text\n(.*?)```)?", pages, re.DOTALL)
     assert len(examples) == pages.count("```sql")
     for statements, table, plan in examples:

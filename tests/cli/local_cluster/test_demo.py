@@ -24,6 +24,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[3]
 # Their examples share one table session: tests/table_sql/test_cluster.py
 TESTED_ELSEWHERE = {ROOT / "docs" / f"{name}.md" for name in ("table-queries", "table-select", "saved-queries")}
+TESTED_ELSEWHERE.add(ROOT / "docs" / "reference-tables.md")  # likewise
 TESTED_ELSEWHERE |= {*(ROOT / "docs").glob("*tutorial.md")}  # they need their imports: tests/cli/test_tutorial.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "recipes.md"}  # tests/table_sql/test_recipes.py
 TESTED_ELSEWHERE |= {ROOT / "docs" / "upgrade-notes.md"}  # its queries need a backup: tests/released/test_lost_rows.py
