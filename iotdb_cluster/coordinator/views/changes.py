@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from iotdb_cluster.table_sql.views.windows import RollupWindows
 NEEDLESS_ROWS_MAX = tunable(768, tiny_views=1)
 BRIDGED_WINDOWS_MAX = tunable(24, tests=(0,))  # unchanged windows between two changes that share their queries
 UNIONS_CACHED_MAX = 8
+NAMED_DEVICES_MIN = tunable(1_000, tiny_views=2)  # from which selecting a device costs about as much as computing it
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,13 @@ class ViewChanges:
     @property
     def times(self) -> Intervals:
         return unite([self.common, *(change.times for change in self.by_device)])
+
+    def widened(self, device_count: int) -> ViewChanges:
+        """Return the changes, of which those that name most of many devices now apply to all."""
+        named_max = max(NAMED_DEVICES_MIN, device_count // 2) if device_count else math.inf
+        wide = (change.times for change in self.by_device if len(change.selectors) > named_max)
+        narrow = tuple(change for change in self.by_device if len(change.selectors) <= named_max)
+        return ViewChanges(unite([self.common, *wide]), narrow)
 
     def __or__(self, other: ViewChanges) -> ViewChanges:
         return ViewChanges(unite([self.common, other.common]), self.by_device + other.by_device)

@@ -82,7 +82,7 @@ class SliceParts:
         self._node = node
         self._writer = writer
         self._reads = writer.reads
-        self._device_count = 0
+        self.device_count = 0
         self._recount_ms = -math.inf
         self._cuts: list[str] = []  # the keys at which a pass over all groups is divided
         self._cut_count = 0  # the number of devices for which they were chosen
@@ -101,7 +101,7 @@ class SliceParts:
         now_ms = self._node.world.clock.monotonic_ms()
         if not self._reads.labels.keys or now_ms < self._recount_ms:
             return
-        count = self._device_count = await self._reads.device_count(ALL_GROUPS)
+        count = self.device_count = await self._reads.device_count(ALL_GROUPS)
         if not self._cut_count / 2 <= count <= self._cut_count * 1.25:
             parts = min(PARTS_MAX, math.ceil(count / self._part_devices))
             cuts = (await self._reads.spaced_keys(ALL_GROUPS, parts))[1:] if parts > 1 else []
@@ -125,11 +125,11 @@ class SliceParts:
         """Return the size of some groups relative to a part of all groups. It is above 0 and at most 1."""
         if groups.is_all:
             return 1
-        return min(1, max(1, await self._devices_in(groups)) * (len(self._cuts) + 1) / max(1, self._device_count))
+        return min(1, max(1, await self._devices_in(groups)) * (len(self._cuts) + 1) / max(1, self.device_count))
 
     async def _devices_in(self, groups: LabelChoice) -> int:
         if groups.is_all:
-            return self._device_count
+            return self.device_count
         is_known = self._reads.labels.names_devices(groups)
         return len(groups) if is_known else await self._reads.device_count(GroupScope(groups))
 
@@ -193,7 +193,7 @@ class SliceParts:
         groups = progress.changed
         is_open = (progress.low, progress.high) in self._writer.open_windows.bounds
         devices = await self._devices_in(groups) if is_open or self._cuts else 0
-        if is_open and devices >= max(BUSY_DEVICES_MIN, BUSY_SHARE_MIN * self._device_count):
+        if is_open and devices >= max(BUSY_DEVICES_MIN, BUSY_SHARE_MIN * self.device_count):
             groups = EVERYTHING  # devices that take turns would otherwise lose their states
         cuts = self._cuts_of(progress) if groups.is_all or devices > self._part_devices else []
         progress.parts = GroupScope(groups).divided(cuts)

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.plan.scans import PERIOD_END
 from iotdb_cluster.table_sql.views.facts import FactDifferences, fact_differences, filled_facts
 from iotdb_cluster.table_sql.views.scopes import EVERYTHING, GroupScope, LabelChoice, ViewLabels
 from iotdb_cluster.tables.arrays import (
@@ -99,7 +100,7 @@ class ReferenceCopy:
             return None
 
         def selected() -> pa.Table:
-            applies = to_int64(rows[-1]) >= low
+            applies = to_int64(rows[PERIOD_END]) >= low
             if self._table.is_dated:
                 applies &= to_int64(rows[0]) <= high
             current = _where(rows, applies)
@@ -107,7 +108,7 @@ class ReferenceCopy:
                 values = {label: self._column(current, tag) for label, tag in tags.items()}
                 current = _where(current, scope.matches(values, len(current)))
             columns = [self._column(current, column) for column in self._table.columns]
-            return pa.Table.from_arrays(columns, list(self._table.by_name))
+            return pa.Table.from_arrays([*columns, current[PERIOD_END]], [*self._table.by_name, PERIOD_END])
 
         return await self._run(selected)
 
@@ -118,12 +119,12 @@ class ReferenceCopy:
 
     def _filled(self, read: pa.Table) -> pa.Table:
         rows, ends = filled_facts(read, len(self._table.tags), is_dated=self._table.is_dated)
-        return rows.append_column("last", integer_array(ends))
+        return rows.append_column(PERIOD_END, integer_array(ends))
 
     def _replaced(self, old: pa.Table, keys: LabelChoice, read: pa.Table) -> tuple[pa.Table, FactDifferences]:
         tags = self._table.tags
         is_read = keys.matches({tag.id: self._column(old, tag) for tag in tags}, len(old))
-        replaced = _where(old, is_read).drop_columns("last")
+        replaced = _where(old, is_read).drop_columns(PERIOD_END)
         differences = fact_differences(replaced, read, len(tags), is_dated=self._table.is_dated)
         return pa.concat_tables([_where(old, ~is_read), self._filled(read)]).combine_chunks(), differences
 

@@ -130,7 +130,12 @@ class ViewRefresher:
         return await self._node.world.workers.run(self.windows.covering, times, pool=Pool.LONG)
 
     async def _stale_ranges(self, changes: ViewChanges) -> list[StaleRange]:
-        arguments = changes, self._changeable(), self.windows, self._reads.labels
+        arguments = (
+            changes.widened(self._ranges.parts.device_count),
+            self._changeable(),
+            self.windows,
+            self._reads.labels,
+        )
         return await self._node.world.workers.run(stale_ranges, *arguments, pool=Pool.LONG)
 
     async def _claimed_changes(self, claim: ViewClaim) -> ViewChanges:

@@ -40,6 +40,7 @@ from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.scans import (
+    PERIOD_END,
     AllRows,
     AnyRows,
     EndRows,
@@ -358,7 +359,7 @@ def _columns_or(plan: ScanPlan, default: TableColumn) -> dict[str, str]:
 
 
 def _open_system_rows(plan: ScanPlan, form: SystemRows, reader: TableReader) -> Reads[OpenInput]:
-    columns = _columns_or(plan, plan.table.columns[0])
+    columns = _columns_or(plan, plan.table.columns[0]) | ({plan.period_end: PERIOD_END} if plan.has_periods else {})
     if form.compute is None:
         rows = yield ClusterRead(reader.system_rows(plan.table), inline=True)
     else:

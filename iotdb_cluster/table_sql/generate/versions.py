@@ -18,7 +18,7 @@ def filled_versions(rows: str, scan: ScanPlan, used: Collection[str]) -> str:
     """Return the rows of a scan, in which each `used` field has its latest value. NaN ends a number."""
     columns = []
     for name in (name for name in scan.fields if name in used):
-        latest = f"last_value({name} IGNORE NULLS) OVER earlier"
+        latest = name if scan.has_periods else f"last_value({name} IGNORE NULLS) OVER earlier"
         is_float = scan.columns[name].type in FLOATS
         columns.append(
             f"CASE WHEN NOT isnan({latest}) THEN {latest} END AS {name}" if is_float else f"{latest} AS {name}"
@@ -32,6 +32,8 @@ def hashed_versions(rows: str, scan: ScanPlan, comparisons: Sequence[tuple[str, 
     ((time, symbol, since),) = (each for each in comparisons if each[1] != "=")
     last = f"{scan.name}_last"
     following = f"lead({since}) OVER ({_key_order(scan)})" + " - 1" * (symbol == ">=")
+    if scan.has_periods:
+        following = scan.period_end if symbol == ">=" else f"nullif({scan.period_end}, {INT64_MAX}) + 1"
     tests = [*map(" ".join, comparisons), f"{time} <= {last}"]
     if not scan.tags:  # DuckDB hashes only by an equality
         tests.append(f"({time} IS NULL) = ({since} IS NULL)")

@@ -67,9 +67,12 @@ class TimeLimit:
     union: str = ""
 
 
+PERIOD_END = "Period end"  # no column of a table has a capital
+
+
 @dataclass(slots=True)
 class SystemRows:
-    """All rows of a system table. For one of PostgreSQL's, `compute` returns the columns with the given names."""
+    """All rows of a system table, or of a reference table's copy. For PostgreSQL's, `compute` returns named columns."""
 
     compute: Callable[[Sequence[str]], pa.Table] | None = None
 
@@ -291,6 +294,16 @@ class ScanPlan:
     def name(self) -> str:
         """The name by which the generated SQL reads the scan."""
         return f"input{self.number}"
+
+    @property
+    def has_periods(self) -> bool:
+        """Whether it reads the copy of a dated table. Its rows are filled, and have a `PERIOD_END`."""
+        return self.table.is_dated and isinstance(self.form, SystemRows)
+
+    @property
+    def period_end(self) -> str:
+        """The name of the column `PERIOD_END` in the plan."""
+        return f"{self.name}_end"
 
     @property
     def is_stored(self) -> bool:

@@ -7,7 +7,7 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.jobs.time_shares import SharedClock, fair_share
-from iotdb_cluster.coordinator.views import parts, ranges, trackers
+from iotdb_cluster.coordinator.views import changes, parts, ranges, trackers
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
 from iotdb_cluster.data.change_tracking import ClaimChanges
@@ -61,6 +61,18 @@ def test_changes_of_one_meter_cost_only_its_rows_along_a_chain(
     refreshed(sql, "daily")
     assert refreshed(sql, "daily") == [(0, "a", 1.5), *((0, meter, 1) for meter in METERS[3:])]
     assert sum(rows for _, rows in queries) == 3
+
+
+@pytest.mark.parametrize(("changed", "computed"), [(4, 4), (5, 9)])
+def test_change_of_most_meters_is_not_worth_selecting(sql: SqlSession, monkeypatch, changed: int, computed: int):
+    monkeypatch.setattr(changes, "NAMED_DEVICES_MIN", 2)
+    insert(sql, [(0, meter, 1) for meter in METERS])
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    queries = slow_down(monkeypatch, 0)
+    insert(sql, [(0, meter, 2) for meter in METERS[:changed]])
+    assert [kw for _, _, kw in refreshed(sql)] == [2] * changed + [1] * (len(METERS) - changed)
+    assert sum(rows for _, rows in queries) == computed
 
 
 def test_failed_refresh_does_not_extend_a_change_to_all_groups(
