@@ -17,8 +17,8 @@ from iotdb_cluster.alerts.spans import Spans
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_arrow
-from iotdb_cluster.tables.catalog import DeviceTests
-from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags
+from iotdb_cluster.tables.catalog import DeviceTests, Table
+from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags, moved_paths
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
 
 _ROOT = "root.alert"
@@ -38,6 +38,10 @@ def listed_names(devices: DeviceList, positions: Int64Array) -> Array:
     """Return the names of some entries of a list that has all tags."""
     indexes = integer_array(positions)
     return names_of([column_of(devices.labels[tag.name].take(indexes)) for tag in devices.table.tags], len(positions))
+
+
+def names_of_paths(paths: Iterable[str], table: Table) -> list[str]:
+    return moved_paths(paths, table.storage_path, _ROOT)
 
 
 def all_names(devices: DeviceList) -> set[str]:
@@ -71,6 +75,9 @@ class DeviceGroup:
     @cached_property
     def _values(self) -> list[set[str | None]]:
         return [set(values.unique().to_pylist()) for values in self.tags]
+
+    def paths_in(self, table: Table) -> list[str]:
+        return moved_paths(self.names, _ROOT, table.storage_path)
 
     def positions_of(self, names: Array) -> Int64Array:
         """Return the position of each device, or -1 if it is not in the group."""

@@ -102,6 +102,11 @@ class AlertPlan:
     schedule: str
     warnings: tuple[WarningText, ...]
 
+    @property
+    def dated_attributes(self) -> list[int]:
+        """The ids of the attributes that it reads from a history; see `dated_attribute_ids`."""
+        return [column.id for column in self.used if column.category is Category.ATTRIBUTE and not self.is_silence]
+
 
 def _with_tag_names(source: Table) -> Table:
     """Return a source in which the tags have names, although the conditions do not use them."""

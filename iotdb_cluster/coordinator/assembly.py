@@ -29,6 +29,7 @@ from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatem
 from iotdb_cluster.coordinator.corrections.receipt_expiry import ReceiptExpiry
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
+from iotdb_cluster.coordinator.histories.writer import HistoryWriter
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import SCHEDULER_TASK, JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
@@ -210,17 +211,18 @@ class Coordinator:
         """Create the components of the table model."""
         node = self._node
         attributes = AttributeWriter(services.catalog, self.changes)
-        self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
-        self.bulk_writer = BulkWriter(node, writer, writes, services.catalog, attributes)
         self.table_queries = queries = TableQueries(services, self.queries)
         dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
         refreshing = RefreshServices(
             node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
         )
+        histories = HistoryWriter(refreshing, attributes)
+        self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes, histories)
+        self.bulk_writer = BulkWriter(node, writer, writes, services.catalog, attributes)
         self.derived_jobs = DerivedTableJobs(refreshing)
         self.alerts = AlertComponents(refreshing, self.derived_jobs, self._free_bytes)
         saved_queries = SavedQueryStatements(node, queries)
-        devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends)
+        devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends, histories)
         definitions = DefinitionStatements(
             services,
             writer.widenings,
@@ -232,9 +234,11 @@ class Coordinator:
             statements.update,
             devices.count_rows,
         )
-        self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
+        self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions, histories)
         self.link_jobs, self.sites = LinkJobs(linking), SiteReceiver(linking)
-        undoing = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing)
+        undoing = UndoServices(
+            node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing, histories
+        )
         self.undo_services = undoing
         UndoRunner(undoing, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)

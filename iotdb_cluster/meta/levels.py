@@ -67,6 +67,7 @@ class Features(NamedTuple):
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
     joined_views: bool  # a materialized view can have joins and window functions
     reference_tables: bool  # a table has a kind
+    attribute_histories: bool  # a table can have a history of the attributes that alerts use
 
 
 FEATURE_LEVELS: Final = {
@@ -103,6 +104,7 @@ FEATURE_LEVELS: Final = {
     "past_mutes": 12,
     "joined_views": 12,
     "reference_tables": 12,
+    "attribute_histories": 12,
 }
 
 

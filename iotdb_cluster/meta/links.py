@@ -28,9 +28,9 @@ GAPS_MAX = 64  # per link and table; beyond that, the closest ones are merged
 def is_linked(table: Table, link: Link) -> bool:
     """Return whether a link sends a table or view. A selected table stays linked when it is renamed.
 
-    A view with a query stores no rows, and is never sent.
+    A view with a query stores no rows, and is never sent. Nor is a history: a center dates attributes by its own clock.
     """
-    if table.database != link.database or table.query is not None:
+    if table.database != link.database or table.query is not None or table.history_source is not None:
         return False
     return link.selected is None or table.name in link.selected or any(known.id == table.id for known in link.tables)
 

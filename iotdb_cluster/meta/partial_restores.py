@@ -181,6 +181,9 @@ def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, in
         derivation = derivation.with_source_ids(lambda source: stored_ids.get(source.table_id, NO_SOURCE), database)
         if derivation.alert:  # the alert that it is a copy of may still be running
             derivation = structs.replace(derivation, alert=structs.replace(derivation.alert, is_paused=True))
+    if (link := table.history_source) is not None:
+        link = structs.replace(link, table_id=stored_ids.get(link.table_id, NO_SOURCE))
+        table = structs.replace(table, history_source=link)
     if database != table.database:
         table = structs.replace(table, line_source=None, imported_from="")
     return structs.replace(table, id=new_id, database=database, derivation=derivation)

@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import alerts, derived_tables, reference_tables, saved_queries
+from iotdb_cluster.meta import alerts, derived_tables, histories, reference_tables, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
@@ -67,6 +67,7 @@ class TableCatalog:
         self._tables: dict[str, dict[str, Table]] = {KEPT_DATABASE: {}}
         # By database and spelling; see `_store` and `_remove`. The values are immutable, as query threads read them.
         self._by_spelling: dict[tuple[str, str], tuple[Table, ...]] = {}
+        self._histories: dict[int, Table] = {}  # by the id of their source
         self._last_id = 0
         self.revivable_ids: set[int] = set()  # of the dropped tables that an undo may bring back; not in `dump`
 
@@ -181,6 +182,10 @@ class TableCatalog:
         """Return the internal table with the last readings of a view's counters or an alert's events, if any."""
         return self.get(view.database, view.name + INTERNAL_SUFFIX)
 
+    def history_of(self, table: Table) -> Table | None:
+        """Return the table with the earlier values of a table's attributes, if it has one."""
+        return self._histories.get(table.id)
+
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
         """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
         return self._ttl(table.database, ttl_ms, table.is_reference or not table.is_base_table)
@@ -204,6 +209,8 @@ class TableCatalog:
             return self._define_derived_table(change)
         if isinstance(change, changes.DefineInternalTable):
             return self._define_internal_table(change)
+        if isinstance(change, changes.DefineHistory):
+            return self._define_history(change)
         if isinstance(change, changes.DefineView):
             return self._define_view(change)
 
@@ -251,6 +258,7 @@ class TableCatalog:
             dropped = [table for _, table in sorted(self._tables.pop(name).items())]
             for table in dropped:
                 self._unindex(table)
+                self._histories.pop(table.id, None)
             return dropped
         return []
 
@@ -346,11 +354,17 @@ class TableCatalog:
             self._by_spelling[key] = (*others, table)
         if old is not None and old.spelling != table.spelling:
             self._unindex(old)
+        if table.history_source is not None:
+            self._histories[table.history_source.table_id] = table
+        elif (history := self.history_of(table)) is not None:
+            self._store(histories.following(history, table))
         return table
 
     def _remove(self, database: str, name: str) -> Table | None:
         if (table := self._tables[database].pop(name, None)) is not None:
             self._unindex(table)
+            if table.history_source is not None:
+                del self._histories[table.history_source.table_id]
         return table
 
     def _unindex(self, table: Table) -> None:
@@ -390,6 +404,22 @@ class TableCatalog:
         elif old is not None:
             self._remove(old.database, old.name)
         return [] if old is None else [old], new
+
+    def _define_history(self, change: changes.DefineHistory) -> tuple[list[Table], Table | None]:
+        if (source := self.by_id(change.database, change.table_id)) is None:
+            return [], None
+        if (old := self.history_of(source)) is not None:
+            return [old], self._store(histories.following(old, source, change.attribute_ids))
+        if (other := self.get(source.database, change.name)) is not None:
+            raise _table_exists_error(other)
+        self._check_table_count(1)
+        empty = Table(source.database, change.name, (), self.take_id(), kind=TableKind.DATED)
+        return [], self._store(histories.following(empty, source, change.attribute_ids))
+
+    def detach_history(self, source: Table) -> None:
+        """Make the history of a table, if it has one, an ordinary reference table."""
+        if (history := self._histories.pop(source.id, None)) is not None:
+            self._store(structs.replace(history, history_source=None))
 
     def _define_view(self, change: changes.DefineView) -> tuple[list[Table], Table | None]:
         if change.database not in self._databases:
@@ -487,6 +517,14 @@ class TableCatalog:
             if (view := self.by_id(field.database, field.table_id)) is not None:
                 self._store(with_wider_fields(view, {field.column_id: field.type}))
 
+        if frees_name and (history := self.history_of(old)) is not None:
+            if new is None:
+                self._remove(history.database, history.name)
+                return [old, history], None
+            name = histories.history_name(new.name)
+            if history.name == histories.history_name(old.name) and self.get(new.database, name) is None:
+                self._change_table(changes.RenameTable(history.database, table=history.name, new_name=name))
+
         # A view's last readings are found by its name, so they must follow a rename. After a drop they are returned as
         # removed, which drops their storage too.
         if frees_name and (internal := self._remove(old.database, old.name + INTERNAL_SUFFIX)) is not None:
@@ -505,6 +543,8 @@ class TableCatalog:
         """Return a table's definition after a change, without storing it. Raises CallerError if it is refused."""
         match change:
             # The refusals for views come first, because the general cases below match the same changes.
+            case changes.AddColumns() | changes.DropColumn() | changes.RenameColumn() if table.history_source:
+                raise histories.fixed_columns_error(table)
             case changes.AddColumns() | changes.DropColumn() if table.alert:
                 raise semantic_error(f"'{table.full_name}' is an alert: its source determines its columns")
             case changes.AddColumns() | changes.DropColumn() if table.derivation is not None:
@@ -588,8 +628,19 @@ class TableCatalog:
         self._databases.setdefault(database.name, database)
         self._tables.setdefault(database.name, {})
         taken = set(self._sources(database.name))
-        for table in tables:
-            self._store(structs.replace(table, line_source=None) if table.line_source in taken else table)
+        for table in sorted(tables, key=lambda table: table.history_source is not None):
+            self._store(
+                self._relinked(structs.replace(table, line_source=None) if table.line_source in taken else table)
+            )
+
+    def _relinked(self, table: Table) -> Table:
+        """Return a restored table. A history is no longer one if its source is missing, or has got another."""
+        if table.history_source is None:
+            return table
+        source = self.by_id(table.database, table.history_source.table_id)
+        if source is None or self.history_of(source) is not None:
+            return structs.replace(table, history_source=None)
+        return histories.following(table, source)
 
     def update_columns(self, newer: Mapping[int, Table]) -> None:
         """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
@@ -755,6 +806,8 @@ def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | No
             columns[new.name] = structs.replace(old, spelling=new.spelling, typed_weeks=())
         elif old.spelling != new.spelling:
             return None
+    if added and table.history_source:
+        raise histories.fixed_columns_error(table)
     if _exceeds_quota(table, change, added):
         return None
     return with_columns(structs.replace(table, columns=tuple(columns.values())), added)

@@ -21,6 +21,7 @@ from iotdb_cluster.tables.changes import (
     CreateKeptTable,
     CreateLineDatabase,
     DefineDerivedTable,
+    DefineHistory,
     DropDatabase,
     DropTable,
     RenameColumn,
@@ -57,6 +58,8 @@ def change_tables(
             databases.create_hidden(KEPT_TABLE.storage_path, index)
         elif storage.dropping:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "lost MQTT messages are being removed: try again")
+    renamed = catalog.get(change.database, change.table) if isinstance(change, RenameColumn) else None
+    history = renamed and catalog.history_of(renamed)
     try:
         if receivers is not None and isinstance(change, DefineDerivedTable):
             receivers.check_definition(auth, catalog, change)
@@ -68,8 +71,8 @@ def change_tables(
     if dropped:
         tag_grants.forget_dropped_tables(auth, catalog)
     if isinstance(change, RenameColumn):
-        tag_grants.follow_renamed_tags(auth, catalog, removed)
-    if isinstance(change, DefineDerivedTable) and stored is not None and not removed:
+        tag_grants.follow_renamed_tags(auth, catalog, [*removed, *filter(None, [history])])
+    if isinstance(change, DefineDerivedTable | DefineHistory) and stored is not None and not removed:
         tag_grants.bind_granted_tags(auth, catalog, change.database, change.granted_tags or ())
     if stored is not None and stored.has_storage:
         if not removed:

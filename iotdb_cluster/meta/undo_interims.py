@@ -161,7 +161,7 @@ def check_name_holders(state: UndoableState, record: UndoRecord, *, is_forced: b
     if isinstance(subject, DroppedTables):
         for table in subject.tables:
             holder = None if table.is_internal else state.tables.get(table.database, table.name)
-            if holder is not None and not (table.is_base_table and holder.is_base_table):
+            if holder is not None and any(item.history_source or not item.is_base_table for item in (table, holder)):
                 reason = f"the name '{holder.full_name}' has been taken since"
                 raise refusal(reason, f"First run {table_rename(state, holder)}, {again}")
             if holder is not None and holder.id not in interim_ids:

@@ -231,6 +231,7 @@ def revive_tables(
     # Nothing can fail from here on.
     merges = []
     for table, interim, column_ids in absorptions:
+        catalog.detach_history(interim)
         catalog.apply(DropTable(database.name, table=interim.name))
         source_id = registry.set_aside(interim.storage_path, index)
         merges.append(TableMerge(source_id, dropped.storage_ids[table.name], interim, table.id, column_ids))

@@ -115,6 +115,7 @@ type DeviceTests = tuple[tuple[int, tuple[str, ...]], ...]
 """Selects the devices that have, for each listed position of a tag, one of its sorted values."""
 
 
+AHEAD_MS = 300_000  # for an alert, readings that are dated further ahead count only when their time has come
 DEFAULT_WAIT_MS = 60_000  # for the rows of a window that arrive after its end
 
 
@@ -343,6 +344,13 @@ class SavedQuery(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
+class HistorySource(msgspec.Struct, frozen=True, array_like=True):
+    """The table whose attributes a history records. Both use the same column ids, which may include dropped ones."""
+
+    table_id: int
+    attribute_ids: tuple[int, ...]
+
+
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"derivation": "rollup"}):
     """A table, a view over the tree (`view` is set), a saved query (`query` is set), or a table of information_schema.
 
@@ -357,6 +365,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     * `derivation` is set for a materialized view and for an alert, which are stored like tables.
     * `earlier_labels` are recorded from cluster level 10 on, oldest first.
     * `kind` tells a reference table from others. Since level 12.
+    * `history_source` is set for the dated reference table with the earlier values of attributes. Since level 12.
     """
 
     database: str
@@ -376,6 +385,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     query: SavedQuery | None = None
     earlier_labels: tuple[EarlierLabel, ...] = ()
     kind: TableKind = TableKind.MEASURED
+    history_source: HistorySource | None = None
 
     @property
     def full_name(self) -> str:

@@ -205,6 +205,15 @@ class DefineInternalTable(CatalogChange, frozen=True, tag="DefineReadings"):
     columns: tuple[TableColumn, ...]
 
 
+class DefineHistory(CatalogChange, frozen=True):
+    """Let the history of a table record these attributes too. A new history gets the `name`. Since level 12."""
+
+    table_id: int
+    attribute_ids: tuple[int, ...]
+    name: str
+    granted_tags: tuple[GrantedTags, ...] = ()
+
+
 class DefineView(CatalogChange, frozen=True):
     """Create a saved query, or `replace` an existing one. Since level 8."""
 
@@ -353,6 +362,7 @@ AnyChange = (
     | DeclareLines
     | DefineDerivedTable
     | DefineInternalTable
+    | DefineHistory
     | AddAlertTags
     | DefineView
     | SetViewTypes

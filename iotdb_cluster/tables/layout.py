@@ -5,6 +5,8 @@ tag changes no path. A field is the series `f<column id>`. Every row also has a 
 keeps rows without values, and whose attributes are those of the device, by column id. The nanoseconds that were cut
 off a row's timestamp are in the low bits of the series `REMAINDER`. Since cluster level 10, its higher bits are flags.
 
+Since cluster level 12, an attribute with entries in a history has a hidden one, whose key is `h<column id>`.
+
 A widened field has one series for each type that it has had. The name of each is that of the previous one, followed by
 a letter for that one's type. Writes go to the newest series, and a row's value is that of the newest one with a point.
 
@@ -19,7 +21,7 @@ limit. `NOTICE` says what its receivers were told, and `EPISODE_KEY` identifies 
 from __future__ import annotations
 
 import string
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import unquote
 
 import numpy as np
@@ -104,6 +106,16 @@ def field_id(measurement: str) -> int | None:
 
 def attribute_key(attribute: TableColumn) -> str:
     return str(attribute.id)
+
+
+def history_mark_key(attribute_id: int) -> str:
+    return f"h{attribute_id}"
+
+
+def moved_paths(paths: Iterable[str], old_root: str, new_root: str) -> list[str]:
+    """Return the paths that devices have in another table with the same tags."""
+    length = len(old_root)
+    return [new_root + path[length:] for path in paths]
 
 
 def tag_node(value: str | None) -> str:

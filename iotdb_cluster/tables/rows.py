@@ -10,7 +10,7 @@ import numpy as np
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Devices, Shape, Tablet, client_shape, device_numbers
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns, pick
+from iotdb_cluster.common.columns import Column, Int64Array, TextColumn, concat_columns
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -18,6 +18,7 @@ from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.schema.text_conversion import becomes_text, converted_column
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.tables.histories.carried import CarriedAttributes
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, attribute_key, devices_of_tags, measurement_name
 from iotdb_cluster.tables.spellings import stored_name
 
@@ -160,17 +161,9 @@ class WritePlan(NamedTuple):
             return Tablet(known[1], self.stored, rows.times, columns)
         return Tablet(devices_of_tags(self.table.storage_path, tags, count), self.stored, rows.times, columns)
 
-    def attribute_values(self, rows: TableRows, tablet: Tablet, stored: BoolArray) -> dict[str, dict[str, bytes]]:
-        """Return the last non-null value of each attribute and device among the `stored` rows."""
-        names, numbers = device_numbers(tablet)
-        values = {}
-        for key, position in self.attributes.items():
-            column = rows.columns[position]
-            present = np.flatnonzero(stored if column.valid is None else stored & column.valid)
-            if len(names) < len(numbers):
-                present = present[::-1][np.unique(numbers[present[::-1]], return_index=True)[1]]
-            values[key] = dict(zip(pick(names, numbers[present]), column.values[present].tolist(), strict=True))
-        return values
+    def carried(self, rows: TableRows, tablet: Tablet) -> CarriedAttributes:
+        columns = {key: rows.columns[position] for key, position in self.attributes.items()}
+        return CarriedAttributes(*device_numbers(tablet), rows.times, columns)
 
 
 def write_plan(table: Table, shape: Shape, categories: tuple[Category, ...], formats_text: bool) -> WritePlan:

@@ -127,9 +127,9 @@ SUBPACKAGES = {
     "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
     "rpc": "codec ingest peers clients",
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
-    "coordinator": "access schema read write jobs admin tables table_queries views alerts corrections undo lines "
-    "mqtt links",
-    "tables": "scans line_protocol mqtt charts parsing writes pg_catalog",
+    "coordinator": "access schema read write jobs admin tables table_queries views histories alerts corrections undo "
+    "lines mqtt links",
+    "tables": "scans histories line_protocol mqtt charts parsing writes pg_catalog",
 }
 # The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.
 QUERY_STAGES: dict[str, set[str]] = {

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -25,6 +25,11 @@ RULES = (
     "Retiring ends a device's open episode, and the alert ignores it from then on.",
     "The resumption counts as a reading with the device's latest values",
     "A mute covers the episodes that lie within its times, whenever their rows arrive.",
+    "**Each reading keeps the limit of its time.**",
+    "A device's first value also applies to its earlier readings.",
+    "A row that carries a value has that value, from its own time until the device's next stored row",
+    "From the present on, the attribute's value applies",
+    "`SILENT` tests the present values",
     "`worst` is the value that was furthest beyond its limit",
 )
 AHEAD_MS = 300_000
@@ -35,6 +40,33 @@ class ModelEpisode(NamedTuple):
     start: int
     end: int | None
     worst: Any
+
+
+@dataclass
+class ModelAttribute:
+    """One attribute of one device. It has `entries` only after a change, and only while it `is_recorded`."""
+
+    value: str | None = None
+    entries: dict[int, str | None] = field(default_factory=dict)
+    is_recorded: bool = False
+
+    def at(self, time: int) -> str | None:
+        earlier = [start for start in self.entries if start <= time]
+        return self.entries[max(earlier)] if earlier else self.value
+
+    def write(self, now_ms: int, stored: Collection[int], carried: Mapping[int, str], last: str | None) -> None:
+        """Apply an UPDATE or a write, before which the device has rows at the `stored` times."""
+        if self.is_recorded and (self.value is not None or self.entries or len(set(carried.values())) > 1):
+            near = [time + 1 for time in (*stored, *carried) if time <= now_ms + AHEAD_MS]
+            present = max([now_ms, *near, *self.entries])
+            self.entries = self.entries or {0: carried[min(carried)] if self.value is None else self.value}
+            wanted = {time: self.at(time) for time in stored} | dict(carried)
+            for time, value in sorted((wanted | {present: last}).items()):
+                if time <= present and self.at(time) != value:
+                    self.entries[time] = value
+            if list(self.entries) == [0]:
+                self.entries = {}
+        self.value = last
 
 
 def _is_nan(value: object) -> bool:
@@ -74,8 +106,12 @@ class ModelAlert:
         now_ms: int,
         retirements: Iterable[tuple[int, float]] = (),
         outages: Iterable[tuple[int, int]] = (),
+        dated: Callable[[int], Row] = lambda _: {},
     ) -> list[ModelEpisode]:
-        """Return the episodes of one device. A retirement lasts from its first time until before its second."""
+        """Return the episodes of one device. A retirement lasts from its first time until before its second.
+
+        `attributes` are the present ones, and `dated` returns those of a time.
+        """
         retirements = list(retirements)
         readings: list[tuple[int, Row | None]] = [(start, None) for start, _ in retirements]
         resumptions = {end for _, end in retirements}
@@ -86,7 +122,7 @@ class ModelAlert:
             is_known |= is_reading
             is_retired = any(start <= time < end for start, end in retirements)
             if (is_reading or (time in resumptions and is_known)) and not is_retired:
-                readings.append((time, {**attributes, **latest}))
+                readings.append((time, {**attributes, **(dated(time) if self.value else {}), **latest}))
         readings.sort(key=lambda reading: reading[0])
         return (
             self._silences(readings, now_ms, list(outages)) if self.value is None else self._breaches(readings, now_ms)

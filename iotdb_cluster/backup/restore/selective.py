@@ -160,6 +160,7 @@ class SelectiveRestore:
         if name and not tables:
             raise self._selection.not_found(self._backup)
         tables += list(filter(None, map(self._backup.tables.internal_table_of, tables)))
+        tables += list(filter(None, map(self._backup.tables.history_of, tables if name else ())))
         database = source if target == source.name else Database(target, source.ttl_ms)
         if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)

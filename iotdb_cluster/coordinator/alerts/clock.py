@@ -20,9 +20,8 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.windows import RollupWindows
-from iotdb_cluster.tables.catalog import AlertRule, Table
+from iotdb_cluster.tables.catalog import AHEAD_MS, AlertRule, Table
 
-AHEAD_MS = 300_000  # readings that are dated further ahead count only when their time has come
 RESTART_WAIT_MS_MAX = 180_000  # so that the alert does not count as late
 
 

@@ -13,6 +13,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.alerts.clock import clock_at, current_windows_end
+from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
@@ -53,10 +54,11 @@ async def preview(
     wait_ms = window_wait_ms(source, statement.wait_ms, is_silence=plan.is_silence)
     clock = clock_at(precision, now, await current_windows_end(node, source, wait_ms, now), outages)
     rules, last = EpisodeRules(plan.is_silence, statement.definition.delay, clock.now, OPEN + 1, outages), clock.last
-    search = DeviceSearch(queries, plan)
+    dates = DatedAttributes(queries, source) if plan.dated_attributes else None
+    search = DeviceSearch(queries, plan, dates)
     evaluation = Evaluation(
         node.world.workers,
-        ReadingSource(queries, plan, clock.hidden_from),
+        ReadingSource(queries, plan, dates, clock.hidden_from),
         rules,
         first,
         last,

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 
 import numpy as np
 import pyarrow as pa
 
+from iotdb_cluster.alerts.devices import names_of_paths
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import BoolArray, Column, RowBatch
+from iotdb_cluster.common.columns import BoolArray, Column, RowBatch, pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -28,6 +29,7 @@ from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
 from iotdb_cluster.table_sql.views.tolerance import null_on_error
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.histories.timelines import History
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 
 
@@ -47,6 +49,32 @@ class _RecurringReader(ScopedReader):
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         return super().devices(table, replace(wanted, prefers_cached=wanted.short_form is ListForm.COMPLETE))
+
+
+@dataclass(frozen=True, slots=True)
+class DatedLabels:
+    """Gives a query on [low, high] the attributes of the time `low`, and collects the devices that are `changing`."""
+
+    history: History
+    low: int
+    high: int
+    changing: set[str] = field(default_factory=set)
+
+    def apply(self, devices: DeviceList) -> DeviceList:
+        history, labels = self.history, dict(devices.labels)
+        numbers = history.numbers_of(devices.selection.devices)
+        for column in (column for column in devices.table.attributes if column.name in labels):
+            labels[column.name] = history.dated(column.id, labels[column.name], numbers, self.low)
+            changing = numbers[history.timeline(column.id).next_times(numbers, self.low) <= self.high]
+            self.changing.update(names_of_paths(pick(history.paths, changing), devices.table))
+        return replace(devices, labels=labels)
+
+
+class _DatedReader(_RecurringReader):
+    dated: DatedLabels
+
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        return self.dated.apply((yield from super().devices(table, replace(wanted, short_form=ListForm.COMPLETE))))
 
 
 class _GivenRows(ScopedReader):
@@ -80,9 +108,13 @@ class AlertQueries:
         self._session.require_open()
         return StatementCall(self._session, text, self._zone, FETCH_ROWS, 0, self._services.next_query_id())
 
-    def _reader(self, table: Table, scope: GroupScope, now_ms: int) -> ScopedReader:
+    def _reader(self, table: Table, scope: GroupScope, now_ms: int, dated: DatedLabels | None = None) -> ScopedReader:
         keys = {tag.id: own for tag, own in zip(self._source.tags, table.tags, strict=True)}
-        return _RecurringReader(self.node, self._session, now_ms, table, keys, scope)
+        if dated is None or not dated.history:
+            return _RecurringReader(self.node, self._session, now_ms, table, keys, scope)
+        reader = _DatedReader(self.node, self._session, now_ms, table, keys, scope)
+        reader.dated = dated
+        return reader
 
     async def scan[T](self, table: Table, scope: GroupScope, steps: Callable[[ScopedReader], Steps[T]]) -> T:
         """Run the steps that a function returns for a reader of the devices in a scope."""
@@ -98,9 +130,10 @@ class AlertQueries:
         scope: GroupScope,
         times: tuple[int, int],
         convert: Callable[[list[RowBatch]], T],
+        dated: DatedLabels | None = None,
     ) -> T:
         """Run a query on the rows of a table in a scope and a time range, and `convert` its result on a worker."""
-        return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms), times, convert)
+        return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms, dated), times, convert)
 
     async def evaluate[T](self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]) -> T:
         """Compute expressions for the given rows of a system table, and `convert` the result on a worker.

@@ -11,19 +11,22 @@ import pyarrow as pa
 
 from iotdb_cluster.alerts.devices import DeviceGroup
 from iotdb_cluster.alerts.plan import AlertPlan
-from iotdb_cluster.alerts.spans import OPEN, Readings
+from iotdb_cluster.alerts.spans import Readings
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.execute.hold.readings import NO_ROW, ReadingSearch
 from iotdb_cluster.table_sql.plan.held_spans import Method, Track
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.arrays import column_of, integer_array, single_array, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.histories.reads import Detail
 from iotdb_cluster.tables.scans.interface import DeviceList, RowScan, TableReader
 
 READ_BYTES_MAX = tunable(8 * MIB, tests=(200,))  # of the rows of one read; their evaluation needs a few times that
@@ -106,7 +109,8 @@ def evaluation_input(plan: AlertPlan, count: int, columns: dict[int, pa.Array]) 
 class ReadingSource:
     """The readings of an alert's source. Those from `hidden_from` on are left out."""
 
-    def __init__(self, queries: AlertQueries, plan: AlertPlan, hidden_from: int = OPEN) -> None:
+    def __init__(self, queries: AlertQueries, plan: AlertPlan, dates: DatedAttributes | None, hidden_from: int) -> None:
+        self._dates = dates
         self.hidden_from = hidden_from
         self._queries = queries
         self._plan = plan
@@ -119,16 +123,35 @@ class ReadingSource:
         steps = partial(self._rows, group=group, is_wanted=is_wanted, low=low, high=min(high, self.hidden_from - 1))
         if (filled := await self._queries.scan(self._plan.source, ALL_GROUPS, steps)) is None:
             return None
-        return EvaluatedRows(await self._evaluate(filled.rows), *filled[1:])
+        return EvaluatedRows(await self._evaluate(group, filled.rows), *filled[1:])
 
     async def latest(self, group: DeviceGroup, is_wanted: BoolArray, time: int) -> Readings:
         """Return a reading at a time for each wanted device that has had a value, with its latest values."""
         steps = partial(self._latest_rows, group=group, is_wanted=is_wanted, time=time)
-        return await self._evaluate(await self._queries.scan(self._plan.source, ALL_GROUPS, steps))
+        return await self._evaluate(group, await self._queries.scan(self._plan.source, ALL_GROUPS, steps))
 
-    async def _evaluate(self, rows: _Rows) -> Readings:
+    async def _dated(self, group: DeviceGroup, rows: _Rows, dates: DatedAttributes) -> _Rows:
+        """Give each reading the attributes of its time."""
+        paths = partial(group.paths_in, self._plan.source)
+        if not (history := await dates.read(paths, (int(rows.times.min()), int(rows.times.max())), Detail.ALL)):
+            return rows
+
+        def replace_labels() -> _Rows:
+            table, numbers = rows.table, history.numbers_of(paths())
+            for label in self._labels if numbers.max() >= 0 else ():
+                if label.category is Category.ATTRIBUTE:
+                    values = history.dated(
+                        label.id, single_array(table[label.name]), numbers[rows.positions], rows.times
+                    )
+                    table = table.set_column(table.schema.get_field_index(label.name), label.name, values)
+            return rows._replace(table=table)
+
+        return await self._queries.node.world.workers.run(replace_labels, pool=Pool.LONG)
+
+    async def _evaluate(self, group: DeviceGroup, rows: _Rows) -> Readings:
         plan = self._plan
         if plan.evaluation and len(rows.times):
+            rows = rows if self._dates is None else await self._dated(group, rows, self._dates)
             return await self._queries.evaluate(plan.evaluation, plan.rows, rows.table, partial(_readings, rows))
         zeros = np.zeros(len(rows.times))
         return Readings(rows.positions, rows.times, zeros == 0, zeros != 0, zeros, zeros)

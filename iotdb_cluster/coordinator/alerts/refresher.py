@@ -22,6 +22,7 @@ from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.backlog import BacklogRunner, PastWork
 from iotdb_cluster.coordinator.alerts.clock import AlertClock, Clock
+from iotdb_cluster.coordinator.alerts.dated_attributes import FollowedAttributes, relabeled_changes
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
 from iotdb_cluster.coordinator.alerts.exemptions import forget_obsolete_exemptions
 from iotdb_cluster.coordinator.alerts.interrupted_news import correcting_events
@@ -40,6 +41,8 @@ from iotdb_cluster.coordinator.alerts.shared_searches import SearchRequest, Seat
 from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
 from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
+from iotdb_cluster.coordinator.histories.creation import define_history
+from iotdb_cluster.coordinator.tables.dated_attributes import lacks_history
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import (
     DerivedTableBinding,
@@ -54,7 +57,6 @@ from iotdb_cluster.coordinator.views.rests import Rest
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
 from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
 from iotdb_cluster.data.change_tracking import TrackedSource
-from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.scopes import ViewLabels
@@ -102,7 +104,10 @@ class AlertRefresher:
         source = self._plan.source
         session = job_session(alert, binding.owner, binding.derivation.zone)
         self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
-        self._search = DeviceSearch(self._queries, self._plan)
+        self._trackers = TrackerClient(node, binding.storage_id)
+        dated = self._plan.dated_attributes
+        self._dates = FollowedAttributes(services, self._queries, source, dated, self._trackers) if dated else None
+        self._search = DeviceSearch(self._queries, self._plan, self._dates)
         self._search_key = source.id, self._plan.rows.name, binding.owner, binding.derivation.zone
         self._store = EpisodeStore(services.refreshing, self._queries, binding)
         tag_columns = {tag.id: alert.columns.index(own) for tag, own in zip(source.tags, alert.tags, strict=False)}
@@ -111,9 +116,8 @@ class AlertRefresher:
         self._clock = AlertClock(services, self._queries, self._plan, self._rule)
         self._backlog = BacklogRunner(node, self._permits, self._search, self._labels)
         self._quiet = QuietPeriod(node, alert, self._search, self._store)
-        self._unjudged = UnjudgedWatch(self._queries, self._plan, alert)
+        self._unjudged = UnjudgedWatch(self._queries, self._plan, alert, self._dates)
         self._resumptions = Resumptions(alert)
-        self._trackers = TrackerClient(node, binding.storage_id)
         attributes = tuple(attribute_key(column) for column in source.attributes if column in self._plan.used)
         version = binding.version + self._plan.rules_version
         self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, version)
@@ -134,6 +138,8 @@ class AlertRefresher:
 
     def close(self) -> None:
         self._store.forget()
+        if self._dates is not None:
+            self._dates.close()
 
     async def refresh(self, _: Interruption) -> RefreshResult:
         """Evaluate the present, and the backlog for a limited time. Raises CallerError or `RefreshSuperseded`."""
@@ -176,8 +182,14 @@ class AlertRefresher:
     async def _change(self, change: changes.AnyChange) -> None:
         await change_catalog(self._node, change, self._node.write_deadline())
 
+    def _lacks_history(self) -> bool:
+        return lacks_history(self._node.meta.state, self.binding.source, self._plan.dated_attributes)
+
     async def _define_tables(self) -> None:
         """Give the alert all tags of its source, and its table of events. If that was needed, start again."""
+        if self._lacks_history():
+            self._quiet.end()
+            await define_history(self._node, self.binding.source, self._plan.dated_attributes)
         alert, events = self.binding.table, self.binding.internal_table
         source = self._node.meta.state.tables.current(self.binding.source)
         if len(alert.tags) < len(self.binding.source.tags):
@@ -238,6 +250,8 @@ class AlertRefresher:
         deliveries = (alert.alert or self._rule).deliveries
         await self._removed.trim(self._length(self._node.world.clock.wall_ms() - NEWS_MS))
         await self._outbox.trim(min((item.common_number for item in deliveries), default=TIME_MAX))
+        if self._dates is not None and alert.derivation is not None:
+            await self._dates.trim(alert.derivation.expired.earliest, self._confirm)
         await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
 
     # --- a round ------------------------------------------------------------------------------------------------------
@@ -270,7 +284,7 @@ class AlertRefresher:
             binding = bind_derived_table(self._node.meta.state, self.binding.table)
         except CallerError:  # the next round reports it
             return False
-        return binding == self.binding and self._quiet.holds(self._first_time())
+        return binding == self.binding and not self._lacks_history() and self._quiet.holds(self._first_time())
 
     async def _evaluate_changes(
         self, responses: Sequence[TrackerResponse], slots_version: int, clock: Clock
@@ -279,7 +293,7 @@ class AlertRefresher:
         self._unjudged.is_outdated = True
         with self._services.searches.seat(self._search_key) as seat:
             async with self._permits.for_present():
-                claim = await self._trackers.claim(self._tracked)
+                claim = await self._trackers.claim(self._tracked, self._dates.tracked() if self._dates else ())
                 self._first_evaluated = self._first_time()
                 inputs = self._quiet.inputs(claim.ids)
                 await self._confirm()
@@ -287,7 +301,12 @@ class AlertRefresher:
                 is_moving = slots_version != self._node.meta.state.members_changed
                 result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
                 await self._follow(claim)
-            work = self._plan_work(claim, clock)
+                relabeled = (
+                    await self._dates.follow(claim, self._first_evaluated)
+                    if self._dates
+                    else relabeled_changes(claim.relabeled)
+                )
+            work = self._plan_work(claim, relabeled, clock)
             onsets = await self._shared_search(seat, work.live)
         # An episode that was found in the past is told in a later round.
         has_waiting_news = bool(self._uploading or work.past)
@@ -296,14 +315,13 @@ class AlertRefresher:
             await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
         return result
 
-    def _plan_work(self, claim: ViewClaim, clock: Clock) -> _Work:
+    def _plan_work(self, claim: ViewClaim, relabeled: ViewChanges, clock: Clock) -> _Work:
         first, now = self._first_evaluated, clock.last_passed
         # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
-        relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
-        claimed = claim.changes | ViewChanges((), relabeled)
+        claimed = claim.changes | relabeled
         low = max(first, self._live_start(claimed, now))
         past = intersect([claimed.times, ((first, low - 1),)]) if first < low else ()
-        return _Work(claimed, ViewChanges(((now + 1, TIME_MAX),), relabeled), past, Change(low, max(low, clock.last)))
+        return _Work(claimed, ViewChanges(((now + 1, TIME_MAX),)) | relabeled, past, Change(low, max(low, clock.last)))
 
     async def _shared_search(self, seat: Seat, live: Change) -> set[str] | None:
         """Search the present together with other alerts. Return None if the round must search alone."""
@@ -314,11 +332,11 @@ class AlertRefresher:
         if not (is_brief and self._search.can_share(source)):
             return None
 
-        async def run(tests: Sequence[str], low: int, high: int) -> list[set[str]]:
+        async def run(requests: Sequence[SearchRequest], low: int, high: int) -> list[set[str]]:
             async with self._services.present:
-                return await self._search.meeting_each(source, tests, low, high)
+                return await self._search.meeting_each(source, requests, low, high)
 
-        request = SearchRequest(self._plan.search, live.low, live.high)
+        request = SearchRequest(self._plan.search, live.low, live.high, self._dates)
         with self._permits.waiting():
             return await self._services.searches.search(self._search_key, seat, request, run)
 
@@ -394,7 +412,7 @@ class AlertRefresher:
         node, plan = self._node, self._plan
         evaluation = Evaluation(
             node.world.workers,
-            ReadingSource(self._queries, plan, clock.hidden_from),
+            ReadingSource(self._queries, plan, self._dates, clock.hidden_from),
             EpisodeRules(plan.is_silence, self._rule.delay, clock.now, recent, clock.outages),
             self._first_evaluated,
             clock.last,

@@ -14,8 +14,10 @@ from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
+from iotdb_cluster.coordinator.alerts.dated_attributes import NO_HISTORY, DatedAttributes
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, DatedLabels, is_true
 from iotdb_cluster.coordinator.alerts.readings import edge_values, is_nan
+from iotdb_cluster.coordinator.alerts.shared_searches import SearchRequest
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.table_sql.execute.hold.readings import ReadingSearch
@@ -23,6 +25,7 @@ from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
 from iotdb_cluster.tables.arrays import column_of, to_int64
 from iotdb_cluster.tables.catalog import Exemption, Table
+from iotdb_cluster.tables.histories.reads import Detail
 from iotdb_cluster.tables.scans.devices import device_count
 from iotdb_cluster.tables.scans.interface import (
     AggregateScan,
@@ -40,8 +43,9 @@ CELLS_MAX = 16_000_000  # of that search: its devices times its windows
 class DeviceSearch:
     """Searches the source of an alert. Its results are names of devices, and may include others."""
 
-    def __init__(self, queries: AlertQueries, plan: AlertPlan) -> None:
+    def __init__(self, queries: AlertQueries, plan: AlertPlan, dates: DatedAttributes | None) -> None:
         self._queries = queries
+        self._dates = dates
         self._plan = plan
         self._source = plan.source
         self._tag_names = {tag.name for tag in plan.source.tags}
@@ -91,9 +95,11 @@ class DeviceSearch:
             devices = yield from self._devices(reader, low, high)
             return all_names(devices)
 
+        dated = DatedLabels(NO_HISTORY if self._dates is None else await self._dates.for_search(low, high), low, high)
         try:
             query = search_query(self._source, self._plan.rows.name, [self._plan.search])
-            return await self._queries.select(query, self._source, scope, (low, high), self._names)
+            names = await self._queries.select(query, self._source, scope, (low, high), self._names, dated)
+            return names | dated.changing
         except CallerError as error:
             if not is_permanent(error):
                 raise
@@ -110,8 +116,15 @@ class DeviceSearch:
             and not (self._has_failed or self._plan.is_silence)
         )
 
-    async def meeting_each(self, source: Table, tests: Sequence[str], low: int, high: int) -> list[set[str]]:
-        """Return the devices that pass each of several tests in a time range. The tests use the names of `source`."""
+    async def meeting_each(
+        self, source: Table, requests: Sequence[SearchRequest], low: int, high: int
+    ) -> list[set[str]]:
+        """Return the devices for each of several requests in a time range. Their tests use the names of `source`."""
+        tests = [request.test for request in requests]
+        dates = next((request.dates for request in requests if request.dates is not None), None)
+        # The alerts have claimed at different moments, so only a history that is current serves all of them.
+        history = NO_HISTORY if dates is None else await dates.read(None, (low, high), Detail.FIRST)
+        dated = DatedLabels(history, low, high)
         source = structs.replace(source, columns=tuple(structs.replace(each, spelling=None) for each in source.columns))
         tag_count = len(source.tags)
 
@@ -124,7 +137,10 @@ class DeviceSearch:
             return found
 
         query = search_query(source, self._plan.rows.name, tests)
-        return await self._queries.select(query, source, ALL_GROUPS, (low, high), convert)
+        found = await self._queries.select(query, source, ALL_GROUPS, (low, high), convert, dated)
+        return [
+            names | dated.changing if request.dates else names for request, names in zip(requests, found, strict=True)
+        ]
 
     def _names(self, batches: list[RowBatch]) -> set[str]:
         tag_count = len(self._tag_names)

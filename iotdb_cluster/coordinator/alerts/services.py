@@ -6,14 +6,21 @@ import asyncio
 import importlib
 from collections import Counter
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.alerts.shared_searches import SharedSearches
 from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
 from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
 
+if TYPE_CHECKING:
+    from iotdb_cluster.tables.histories.timelines import History
+
 PRESENT_RUNNING_MAX = 2
+HISTORIES_BYTES_MAX = 48 * MIB  # of the copies that alerts keep, per GiB of the node
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +40,9 @@ class AlertServices:
     late_rows: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     fills: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     searches: SharedSearches = field(default_factory=SharedSearches)
+    histories: Cache[object, History] = field(
+        default_factory=lambda: Cache("alert_histories", bytes_max=HISTORIES_BYTES_MAX, grows=True)
+    )
     event_rounds: Counter[int] = field(default_factory=Counter)
 
     async def load(self, name: str) -> None:

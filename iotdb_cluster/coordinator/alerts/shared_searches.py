@@ -7,11 +7,14 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.tasks import completes_within
+
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 
 logger = logging.getLogger(__name__)
 
@@ -25,10 +28,11 @@ class SearchRequest(NamedTuple):
     test: str
     low: int
     high: int
+    dates: DatedAttributes | None = None  # if the test has attributes with a history
 
 
-type Search = Callable[[Sequence[str], int, int], Awaitable[list[set[str]]]]
-"""Returns the devices that pass each of some tests in a time range."""
+type Search = Callable[[Sequence[SearchRequest], int, int], Awaitable[list[set[str]]]]
+"""Returns the devices for each of some requests in a time range."""
 
 
 @dataclass(slots=True, eq=False)
@@ -100,7 +104,7 @@ def _batches(seats: Sequence[Seat]) -> Iterator[dict[Seat, SearchRequest]]:
     """Yield the requests that share a query. No range is more than doubled, and equal sets give equal queries."""
     requests = {seat: seat.request for seat in seats if seat.request is not None}
     while requests:
-        _, low, high = max(requests.values(), key=lambda request: request.low)
+        _, low, high, _ = max(requests.values(), key=lambda request: request.low)
         similar = [seat for seat, request in requests.items() if request.low >= low - (high - low)]
         similar.sort(key=lambda seat: requests[seat].test)
         for first in range(0, len(similar), TESTS_MAX):
@@ -110,9 +114,9 @@ def _batches(seats: Sequence[Seat]) -> Iterator[dict[Seat, SearchRequest]]:
 
 
 async def _serve(batch: dict[Seat, SearchRequest], run: Search) -> None:
-    tests, lows, highs = zip(*batch.values(), strict=True)
+    _, lows, highs, _ = zip(*batch.values(), strict=True)
     try:
-        found = await run(tests, min(lows), max(highs))
+        found = await run(list(batch.values()), min(lows), max(highs))
     except CallerError as error:  # each alert then searches alone, so an error affects only its own
         logger.debug("a shared search of alerts has failed: %s", error.message)
         return

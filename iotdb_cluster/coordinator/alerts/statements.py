@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import replace
 from datetime import tzinfo
 from typing import TYPE_CHECKING
@@ -18,8 +19,10 @@ from iotdb_cluster.common.wording import count_of, duration_literal
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.histories.creation import define_history
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.dated_attributes import lacks_history
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
@@ -50,6 +53,8 @@ from iotdb_cluster.tables.statements import RelationKind
 
 if TYPE_CHECKING:
     from iotdb_cluster.alerts.plan import AlertPlan
+
+logger = logging.getLogger(__name__)
 
 FIRST_ROUND_MS = 8_000  # for which CREATE waits, so that the rows which follow it do not count as history
 
@@ -140,13 +145,27 @@ class AlertStatements:
         own_tags = (column.name for column in columns if column.category is Category.TAG)
         copies = dict(zip((tag.name for tag in source.tags), own_tags, strict=False))
         inherited = await tags_of_view(state, statement.table, source, copies)
+        is_history_new = lacks_history(state, source, plan.dated_attributes)
         deadline = node.write_deadline()
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
 
+        if is_history_new:
+            await self._define_history(source, plan)
         first_round = await self._first_round(statement)
         silence = self._receiver_warning(statement.receivers, old)
-        return completion_with(first_round, silence, *plan.warnings)
+        completion = completion_with(first_round, silence, *plan.warnings)
+        history = node.meta.state.tables.history_of(source)
+        if not (is_history_new and history):
+            return completion
+        text = f"From now on, {history.sql_name} records changes of attributes, so that each reading keeps its limit."
+        return replace(completion or Completion(text), message=text)
+
+    async def _define_history(self, source: Table, plan: AlertPlan) -> None:
+        try:
+            await define_history(self._node, source, plan.dated_attributes)
+        except CallerError as error:  # each round tries it too, and reports its failure
+            logger.info("the history of %s is not defined yet: %s", source.full_name, error.message)
 
     async def _first_round(self, statement: st.CreateAlert) -> WarningText | None:
         """Wait briefly for the first evaluation of a new alert, and return a warning if it fails."""

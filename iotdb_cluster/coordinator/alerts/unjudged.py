@@ -22,6 +22,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.alerts.clock import Clock
+from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.coordinator.alerts.readings import edge_values, evaluation_input, in_row_order, is_nan
@@ -67,7 +68,10 @@ def _variants(source: Table, plan: AlertPlan) -> list[tuple[TableColumn, TableCo
 class _Search:
     """Judges the latest values of each device. `source` has the present names and columns of the plan's source."""
 
-    def __init__(self, queries: AlertQueries, plan: AlertPlan, source: Table, alert: Table) -> None:
+    def __init__(
+        self, queries: AlertQueries, plan: AlertPlan, source: Table, alert: Table, dates: DatedAttributes | None
+    ) -> None:
+        self._dates = dates
         self._queries = queries
         self._plan = plan
         self._source = source
@@ -81,6 +85,10 @@ class _Search:
         latest = await self._queries.scan(self._source, ALL_GROUPS, partial(self._latest, times=(low, high)))
         if not len(latest.devices):
             return None
+        if self._dates is not None:
+            latest = latest._replace(
+                devices=await self._dates.applied(latest.devices, self._reading_times(latest), high)
+            )
         rows = await run(self._rows, latest)
         results, error = await self._queries.evaluate_with_error(plan.judgement, plan.rows, rows, in_row_order)
         reasons = await run(lambda: [item for item in self._reasons(latest, results, error) if item[1].any()])
@@ -195,7 +203,8 @@ class _Search:
 class UnjudgedWatch:
     """Keeps the `devices` that an alert cannot judge. Its owner sets `is_outdated` when they may have changed."""
 
-    def __init__(self, queries: AlertQueries, plan: AlertPlan, alert: Table) -> None:
+    def __init__(self, queries: AlertQueries, plan: AlertPlan, alert: Table, dates: DatedAttributes | None) -> None:
+        self._dates = dates
         self._queries = queries
         self._plan = plan
         self._alert = alert
@@ -212,6 +221,6 @@ class UnjudgedWatch:
         """Judge the readings from `first` on. `source` is the newest definition of the plan's source."""
         self._due_ms = self._clock.monotonic_ms() + max(GAP_MS_MIN, GAP_MS_PER_DEVICE * device_count)
         retirements = [item for item in rule.retirements if item.end > clock.last]
-        search = _Search(self._queries, self._plan, source, self._alert)
+        search = _Search(self._queries, self._plan, source, self._alert, self._dates)
         self.devices = await search.run(first, clock.last_read, retirements)
         self.is_outdated = False

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
@@ -25,12 +26,14 @@ from iotdb_cluster.coordinator.corrections.kept_readings import DeletedDevices
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.selections import condition_selections, device_selections, range_selections
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.histories.writer import HistoryWriter
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.attributes import AttributeValues
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
@@ -70,6 +73,11 @@ def _strings(array: Any) -> Column:
     return from_arrow(array, ClientType.STRING)
 
 
+def _add_values(values: AttributeValues, devices: Sequence[str], arrays: dict[str, Any]) -> None:
+    for key, array in arrays.items():
+        values.setdefault(key, {}).update(zip(devices, array.to_pylist(), strict=True))
+
+
 def _assigned_category(table: Table, statement: st.Update) -> Category:
     """Return whether an UPDATE sets fields or attributes. Raises CallerError for other columns, and for both."""
     for name, _ in statement.assignments:
@@ -94,7 +102,9 @@ class DeviceStatements:
         queries: TableQueries,
         privileges: PrivilegeChecker,
         resends: ResendGuard,
+        histories: HistoryWriter,
     ) -> None:
+        self._histories = histories
         self._services = services
         self._node = services.node
         self._changes = changes
@@ -239,19 +249,27 @@ class DeviceStatements:
         if category is Category.FIELD:
             return await self._correct(call, change, context, undo)
         table = await self._corrections.restrict(call, change, context)
-        count = 0
+        count, is_dated = 0, False
+        values: AttributeValues = {}
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
-            nonlocal count
+            nonlocal count, is_dated
             async for devices in self._list_devices(call, table, statement.where, latest=True):
-                selected, steps = await self._update_steps(call, devices, statement)
+                selected, steps = await self._update_steps(call, devices, statement, values)
                 count += selected
                 yield steps
+            is_dated = True  # all steps are valid by now
+            await self._histories.before_values(table, values, RecordedLoad(self._node, undo))
 
         async with self._storage(table) as storage:
             await self._declare(undo, condition_selections, storage.id, Effect.SETS_ATTRIBUTES, change, context)
             with self._resends.protect(call.session, change, storage) as check:
-                await self.queue.execute(storage, plan, check, undo)
+                try:
+                    await self.queue.execute(storage, plan, check, undo)
+                except CallerError as error:
+                    if is_dated and not isinstance(error, OutcomeUnknown):
+                        await self._histories.confirm(table, values)
+                    raise
         return Completion(EXECUTED, counts={"devices": count})
 
     async def _correct(
@@ -270,9 +288,12 @@ class DeviceStatements:
             await self._corrections.forget(storage)
 
     async def _update_steps(
-        self, call: StatementCall, devices: DeviceList, statement: st.Update
+        self, call: StatementCall, devices: DeviceList, statement: st.Update, values: AttributeValues
     ) -> tuple[int, Iterable[StatementStep]]:
-        """Return the number of devices that an UPDATE of attributes selects, and the steps that change them."""
+        """Return the number of devices that an UPDATE of attributes selects, and the steps that change them.
+
+        If the table has a history, their new values are added to `values`.
+        """
         names, expressions = zip(*statement.assignments, strict=True)
         table = devices.table
         _assigned_category(table, statement)  # a column may have been dropped meanwhile
@@ -283,6 +304,8 @@ class DeviceStatements:
         selected = await self._node.world.workers.run(devices.take, positions, pool=Pool.SHORT)
         old = {attribute_key(column): selected.labels[column.name] for column in table.attributes}
         new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
+        if self._node.meta.state.tables.history_of(table) is not None:
+            await self._node.world.workers.run(_add_values, values, selected.selection.devices, new, pool=Pool.SHORT)
         return len(selected), update_steps(selected.selection.devices, old, new)
 
     async def delete(

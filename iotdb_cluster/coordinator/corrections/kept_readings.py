@@ -1,4 +1,4 @@
-"""Extends DELETE DEVICES to the last readings that the counters of materialized views have kept."""
+"""Extends DELETE DEVICES to the last readings that the counters of materialized views have kept, and to a history."""
 
 from __future__ import annotations
 
@@ -36,20 +36,24 @@ class DeletedDevices:
     async def forget_readings(
         self, catalog: SchemaCatalog, queue: StatementQueue, undo: UndoableStatement | None
     ) -> None:
-        """Delete their kept readings in all views of the table, so that a new device with their tags starts afresh."""
+        """Delete their kept readings and their history, so that a new device with their tags starts afresh."""
         tables = self._node.meta.state.tables
-        for view in tables.derived_tables() if self._patterns else ():
-            if self._table.id not in view.source_ids or (readings := tables.internal_table_of(view)) is None:
+        views = (view for view in tables.derived_tables() if self._table.id in view.source_ids)
+        copies = [(tables.history_of(self._table), "the table's history may still have their attributes")]
+        copies += [
+            (tables.internal_table_of(view), "a materialized view may still have their last readings") for view in views
+        ]
+        for copy, remainder in copies if self._patterns else ():
+            if copy is None:
                 continue
             try:
-                await queue.execute(
-                    catalog.table_storage(readings.storage_path), partial(self._plan, readings), undo=undo
-                )
+                await queue.execute(catalog.table_storage(copy.storage_path), partial(self._plan, copy), undo=undo)
             except CallerError as error:
-                if self._node.meta.state.tables.by_id(readings.database, readings.id) is not None:
-                    text = "the devices were deleted, but a materialized view may still have their last readings"
+                if self._node.meta.state.tables.by_id(copy.database, copy.id) is not None:
                     advice = "Run DELETE DEVICES again, with only = or IN on tags"
-                    raise CallerError(error.code, f"{text} ({error.message}). {advice}") from None
+                    raise CallerError(
+                        error.code, f"the devices were deleted, but {remainder} ({error.message}). {advice}"
+                    ) from None
 
     async def _plan(self, readings: Table) -> AsyncIterator[Iterable[StatementStep]]:
         root = split_path(readings.storage_path)  # below it, a device has the same path as in the source

@@ -6,6 +6,7 @@ import importlib
 from dataclasses import dataclass
 from types import ModuleType
 
+from iotdb_cluster.coordinator.histories.writer import HistoryWriter
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
 from iotdb_cluster.coordinator.tables.writer import TableWriter
@@ -21,6 +22,7 @@ class LinkServices:
     writer: TableWriter
     attributes: AttributeWriter
     definitions: DefinitionStatements
+    histories: HistoryWriter
 
     async def load(self, name: str) -> ModuleType:
         """Import a module of this package on a worker. Nodes without links and sites never load Arrow for them."""

@@ -152,6 +152,10 @@ class LinkStatements:
         for name in link.selected or ():
             if state.tables.get(link.database, name) is None:
                 raise unknown_table(link.database, name)
+            if (table := state.tables.get(link.database, name)) is not None and table.history_source:
+                raise semantic_error(
+                    f"the history '{table.full_name}' is not sent: an alert at the center keeps its own"
+                )
             if name not in linked:
                 raise semantic_error(f"the view '{link.database}.{name}' stores no rows: link its tables instead")
             if state.sites.receives(link.database, name):

@@ -52,6 +52,7 @@ class TableRowStore:
         self._node = services.node
         self._widenings = linking.writer.widenings
         self._attributes = linking.attributes
+        self._histories = linking.histories
         self._queue = StatementQueue(services.node, services.catalog, services.schema)
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -163,6 +164,7 @@ class TableRowStore:
         if rows.fields:
             self._require_writable()
             values = await self._node.world.workers.run(_attribute_values, mapping, rows, removes, pool=Pool.SHORT)
+            await self._histories.before_values(mapping.table, values)
             await self._attributes.store(self._storage(mapping), values, self._node.write_deadline())
             self._require_columns(mapping)
 

@@ -26,6 +26,8 @@ from iotdb_cluster.tables.layout import ROW_MARKER
 class EmptyAttributeWriter(AttributeWriter):
     """Sets only the attributes that have no value, by the conditional steps that UPDATE uses."""
 
+    replaces_values = False
+
     def __init__(self, node: NodeContext, catalog: SchemaCatalog, changes: SchemaChanges) -> None:
         super().__init__(catalog, changes)
         self._queue = StatementQueue(node, catalog, changes)

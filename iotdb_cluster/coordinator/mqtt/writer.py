@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
+from itertools import compress
+
+import numpy as np
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import cached
+from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.mqtt_counts import skipped_payload
@@ -43,7 +47,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     TimedRows,
     assign_times,
     at_time_zero,
-    attribute_values,
+    carried_attributes,
     pack_rows,
 )
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
@@ -266,15 +270,26 @@ class RuleWriter:
         if timed.is_truncated and not table.has_truncated_times:
             await self._mark_truncated(table, deadline)
         converted.timed = timed.rows
-        await self._write_timed(table, converted, timed, user, deadline)
-        if table.attributes:
-            labeled = (row for row, _, _ in timed.rows if row.layout.attributes)
-            stored = [row for row in labeled if (row.message, row.record) not in converted.failed]
-            values = await run_by_cost(world.workers, cost, attribute_values, stored)
-            if (error := await self._tables.write_attributes(table, values, deadline)) is not None:
-                await run_by_cost(world.workers, cost, _record_failure, converted, stored, error)
+        write = self._write_with_attributes if table.attributes else self._write_timed
+        await write(table, converted, timed, user, deadline)
         if timed.last_arrival:
             await self._wait_for_clock(timed.last_arrival)
+
+    async def _write_with_attributes(
+        self, table: Table, converted: MessageRows, timed: TimedRows, user: str, deadline: Deadline
+    ) -> None:
+        workers, cost = self._node.world.workers, len(timed.rows) / INLINE_ITEMS_MAX
+        labeled, carried = await run_by_cost(workers, cost, carried_attributes, timed)
+        stored = np.ones(len(labeled), np.bool_)
+
+        async def write_rows() -> BoolArray:
+            await self._write_timed(table, converted, timed, user, deadline)
+            if converted.failed:
+                stored[:] = await run_by_cost(workers, cost, _are_stored, converted, labeled)
+            return stored
+
+        if (error := await self._tables.write_with_attributes(table, carried, write_rows, deadline)) is not None:
+            await run_by_cost(workers, cost, _record_failure, converted, list(compress(labeled, stored)), error)
 
     async def _write_timed(
         self, table: Table, converted: MessageRows, timed: TimedRows, user: str, deadline: Deadline
@@ -311,6 +326,10 @@ class RuleWriter:
 def _needs_guard(timed: TimedRows) -> bool:
     """Return whether a live row may overwrite another device's. A replay fills only empty cells anyway."""
     return any(row.source.kept is None and row.may_share_tags() for row, _, _ in timed.rows if row.layout.likely_names)
+
+
+def _are_stored(converted: MessageRows, rows: Sequence[MessageRow]) -> list[bool]:
+    return [(row.message, row.record) not in converted.failed for row in rows]
 
 
 def _record_failure(converted: MessageRows, rows: Sequence[MessageRow], error: CallerError) -> None:

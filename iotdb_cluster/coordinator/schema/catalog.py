@@ -38,6 +38,7 @@ class SchemaCatalog:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        self.lookup_count = 0  # of the look-ups and creations of series that have ended
 
     # --- locations ----------------------------------------------------------------------------------------------------
 
@@ -165,7 +166,9 @@ class SchemaCatalog:
             request = messages.LookUpSets(location.group, database.id, location.slot, location.epoch, requests, waits)
             return await self._node.send_to_leader(location.group, messages.LOOK_UP_SETS, request, deadline)
 
-        return expand_lookup(await self.retry_on_move(look_up, deadline), requests)
+        found = await self.retry_on_move(look_up, deadline)
+        self.lookup_count += 1
+        return expand_lookup(found, requests)
 
     async def ensure(
         self, database: DatabaseRef, creations: Iterable[SetCreation], deadline: Deadline, *, waits: bool = True
@@ -185,7 +188,9 @@ class SchemaCatalog:
         self, database: DatabaseRef, entry: Sequence[SetCreation], deadline: Deadline, *, waits: bool = True
     ) -> SetLookup:
         """Propose one log entry that creates missing series. `entry` must come from `split_into_entries`."""
-        return await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits)
+        found = await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits)
+        self.lookup_count += 1
+        return found
 
     async def propose_at_schema_slot[Outcome](
         self, database: DatabaseRef, body: EntryBody[Outcome], deadline: Deadline, *, waits: bool = True

@@ -107,7 +107,7 @@ def _rows_of(batch: TableBatch, devices: Collection[str] | None, has_remainders:
 def _attributes_of(batch: TableBatch) -> dict[str, dict[str, bytes]]:
     rows = batch.rows()
     plan = write_plan(batch.table, rows.shape, rows.categories, False)
-    return plan.attribute_values(rows, plan.tablet(rows), np.ones(len(batch), np.bool_))
+    return plan.carried(rows, plan.tablet(rows)).last_values()
 
 
 def _collision_error(row: TableBatch, precision: str) -> CallerError:

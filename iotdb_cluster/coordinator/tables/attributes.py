@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.limits import KIB, MIB, TABLE_ATTRIBUTE_BYTES_MAX
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.data.entries import SetAttributes
 from iotdb_cluster.query.metadata.table_listing import split_lines
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.histories.carried import CarriedAttributes
 from iotdb_cluster.tables.layout import ROW_MARKER
 from iotdb_cluster.tables.scans.schema_reads import ChangedAttributes, NamedTableDevices
 
@@ -64,8 +69,29 @@ def attributes_too_large() -> Exception:
     )
 
 
+class DatedWrite(Protocol):
+    """A write whose entries are in its table's history. Unless it `has_news`, its attributes are the stored ones."""
+
+    @property
+    def has_news(self) -> bool: ...
+
+    async def after_rows(self, stored: BoolArray, deadline: Deadline, /) -> None: ...
+
+
+class Histories(Protocol):
+    """`HistoryWriter`, which is in a higher layer."""
+
+    async def before_rows(
+        self, table: Table, carried: CarriedAttributes, load: RecordedLoad | None, deadline: Deadline, *, replaces: bool
+    ) -> DatedWrite: ...
+
+    async def confirm(self, table: Table, changed: Mapping[str, Collection[str]]) -> None: ...
+
+
 class AttributeWriter:
     """Writes the attributes of devices to the schema slot of their table."""
+
+    replaces_values = True
 
     def __init__(self, catalog: SchemaCatalog, changes: SchemaChanges) -> None:
         self._catalog = catalog
@@ -107,6 +133,16 @@ class AttributeWriter:
                 )
             self._cache.put(storage.id, entry, entry.size)
 
+    async def are_unchanged(
+        self, storage: DatabaseRef, values: dict[str, dict[str, bytes]], version: str, deadline: Deadline
+    ) -> bool:
+        """Return whether the schema still has a version at which `write` has found these values to be stored."""
+        entry = self._cache.get(storage.id)
+        if entry is None or entry.version != version:
+            return False
+        is_cached = all(by_device.items() <= entry.values.get(key, {}).items() for key, by_device in values.items())
+        return is_cached and (await self._compare(storage, {}, deadline))[0] == version
+
     async def _compare(
         self, storage: DatabaseRef, values: AttributeValues, deadline: Deadline
     ) -> tuple[str, list[str]]:
@@ -127,22 +163,22 @@ class AttributeWriter:
         """Return whether `write` would give another value to an attribute that has one."""
         texts = _decode(values)
         _, changed = await self._compare(storage, texts, deadline)
-        async for stored in self.stored_values(storage, changed, deadline):
+        async for _, stored in self.stored_pages(storage, changed, deadline):
             for device, attributes in stored.items():
                 if any(texts.get(key, {}).get(device, value) != value for key, value in attributes.items()):
                     return True
         return False
 
-    async def stored_values(
+    async def stored_pages(
         self, storage: DatabaseRef, devices: Sequence[str], deadline: Deadline
-    ) -> AsyncIterator[dict[str, dict[str, str]]]:
-        """Yield the attributes of some devices in pages, by device and key."""
+    ) -> AsyncIterator[tuple[str, dict[str, dict[str, str]]]]:
+        """Yield the attributes of some devices in pages, by device and key, each after the version of the schema."""
         start = 0
         while start < len(devices):
             read = NamedTableDevices(tuple(devices[start : start + DEVICES_PER_READ]), COMPARED_BYTES)
-            _, lines, numbers, distinct = await self._changes.read_schema(storage, read, deadline)
+            version, lines, numbers, distinct = await self._changes.read_schema(storage, read, deadline)
             names, attributes = split_lines(lines), list(map(dict, distinct))
-            yield {name: attributes[numbers[index] if numbers else 0] for index, name in enumerate(names)}
+            yield version, {name: attributes[numbers[index] if numbers else 0] for index, name in enumerate(names)}
             start += len(names)
 
     async def store(self, storage: DatabaseRef, values: AttributeValues, deadline: Deadline) -> None:

@@ -11,6 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
 from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_windows, without_erased_windows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -24,6 +25,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.dated_attributes import dated_attribute_ids
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.rename_checks import check_names
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
@@ -34,9 +36,10 @@ from iotdb_cluster.coordinator.tables.tag_grants import (
     table_command,
 )
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.column_types import with_column_type
 from iotdb_cluster.meta.grant_changes import GrantChange
+from iotdb_cluster.meta.histories import history_name
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
@@ -98,7 +101,9 @@ class DefinitionStatements:
         node = self._node
         change = statement.change
         access = TableAccess(node, call.session)
-        for privilege, scope in _needed_privileges(change, access):
+        named = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
+        has_history = named is not None and node.meta.state.tables.history_of(named) is not None
+        for privilege, scope in _needed_privileges(change, access, has_history=has_history):
             access.require(privilege, scope)
         if statement.partition_interval not in (None, node.partition_interval):
             raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: omit it")
@@ -117,6 +122,8 @@ class DefinitionStatements:
             if before.derivation is not None and not before.alert and isinstance(change, changes.AddColumns):
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
+            if isinstance(change, changes.DropTable):
+                _check_unused_history(access, node.meta.state, before)
             if not statement.is_forced:
                 await check_names(node, call.session, before, change)
             warnings.append(await self._before_change(call, before, change))
@@ -253,6 +260,16 @@ async def change_catalog(
         await freeze_erased_windows(node, view, deadline)
 
 
+def _check_unused_history(access: TableAccess, state: MetaState, table: Table) -> None:
+    """Raise CallerError if a table is a history that an alert reads. Without it, past episodes would change."""
+    for alert in state.tables.alerts() if table.history_source else ():
+        source = state.tables.source_of(alert)
+        if source is not None and state.tables.history_of(source) is table and dated_attribute_ids(state, alert):
+            name = f"the alert '{alert.full_name}'" if access.sees(alert) else "an alert"
+            advice = "drop the alert first, or remove entries with DELETE"
+            raise semantic_error(f"{name} reads the earlier limits in '{table.full_name}': {advice}")
+
+
 def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
     """Return whether a change creates a materialized view, or gives one another source."""
     if not isinstance(change, changes.DefineDerivedTable):
@@ -280,7 +297,9 @@ def current_definition(node: NodeContext, table: Table) -> Table:
     return node.meta.state.tables.current(table)
 
 
-def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, ObjectName]]:
+def _needed_privileges(
+    change: changes.AnyChange, access: TableAccess, *, has_history: bool
+) -> list[tuple[TablePrivilege, ObjectName]]:
     """Return the privileges that a catalog change requires, each with its scope."""
     scope = ObjectName(change.database, getattr(change, "table", ""))
     match change:
@@ -293,7 +312,10 @@ def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[t
         case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
             new = ObjectName(change.database, name)
             held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
-            needed = *held, *access.limited_privileges(new)
+            needed = [*held, *access.limited_privileges(new)]
+            history = ObjectName(change.database, history_name(name))  # the table's history follows it
+            needed += (item for item in ROW_PRIVILEGES if has_history and access.permits(item, history))
+            needed += access.limited_privileges(history) if has_history else ()
             return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in needed)]
         case changes.RenameColumn():  # a new name could bring other devices under the user's own conditions
             return [(item, scope) for item in (TablePrivilege.ALTER, *access.limited_privileges(scope))]

@@ -24,7 +24,7 @@ from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.layout import ROW_MARKER, field_id
+from iotdb_cluster.tables.layout import ROW_MARKER, field_id, history_mark_key
 from iotdb_cluster.tables.writes.deletes import field_patterns
 
 logger = logging.getLogger(__name__)
@@ -38,7 +38,9 @@ def _leftovers(table: Table, hidden_ids: frozenset[int], schema: SchemaView) -> 
     # Higher ids belong to columns that are newer than this definition.
     dropped = set(range(table.next_column_id)) - table.column_ids - hidden_ids
     measurements = sorted(name for name in schema.measurement_names() if field_id(name) in dropped)
-    return measurements, schema.devices_with_attributes(ROW_MARKER, set(map(str, dropped)))
+    return measurements, schema.devices_with_attributes(
+        ROW_MARKER, {*map(str, dropped), *map(history_mark_key, dropped)}
+    )
 
 
 class DroppedColumnPurger:
@@ -105,7 +107,9 @@ class DroppedColumnPurger:
             return
         # Both are of one meta state: an undo moves a column from the hidden ones to the table.
         table = node.meta.state.tables.current(table)
-        hidden_ids = node.meta.state.undo.hidden_column_ids(table.id)
+        hidden_ids = node.meta.state.undo.hidden_column_ids(
+            table.history_source.table_id if table.history_source else table.id
+        )
         version = data.instance_id, location.epoch, schema.changed, table.next_column_id, table.column_ids, hidden_ids
         if self._checked.get(table.id) == version:
             return

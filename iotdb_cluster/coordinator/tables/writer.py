@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from dataclasses import replace
 from enum import IntEnum
@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.mqtt_rules import TABLE_COLUMNS_BY_RULES_MAX
@@ -23,7 +23,7 @@ from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
-from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.coordinator.tables.attributes import AttributeWriter, Histories
 from iotdb_cluster.coordinator.tables.definitions import change_catalog, current_definition
 from iotdb_cluster.coordinator.tables.permitted_rows import PermittedRows, permitted_rows
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
@@ -38,6 +38,7 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_quota import ColumnQuota, added_by
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
+from iotdb_cluster.tables.histories.carried import CarriedAttributes
 from iotdb_cluster.tables.rows import (
     TableRows,
     WritePlan,
@@ -69,13 +70,19 @@ class TableWriter:
     """
 
     def __init__(
-        self, services: ReadServices, privileges: PrivilegeChecker, writes: WriteService, attributes: AttributeWriter
+        self,
+        services: ReadServices,
+        privileges: PrivilegeChecker,
+        writes: WriteService,
+        attributes: AttributeWriter,
+        histories: Histories,
     ) -> None:
         self._node = services.node
         self._catalog = services.catalog
         self._privileges = privileges
         self._writes = writes
         self._attributes = attributes
+        self._histories = histories
         self._ignores_ttl = False
         self._load: RecordedLoad | None = None
         self.widenings = AnnouncedWidenings(services.node)
@@ -279,16 +286,25 @@ class TableWriter:
         if rows.remainders is not None:
             tablet = with_remainders(tablet, rows.remainders)
         self._writes.check_plausible(span_of(tablet)[1])
-        failures = await self._writes.write_table_rows(
-            [tablet], deadline, compared=rows.remainders is not None, ignores_ttl=self._ignores_ttl, sender=user
-        )
-        if plan.attributes:
+        failures: list[WriteFailure] = []
+
+        async def write_rows() -> BoolArray:
+            failures.extend(
+                await self._writes.write_table_rows(
+                    [tablet], deadline, compared=rows.remainders is not None, ignores_ttl=self._ignores_ttl, sender=user
+                )
+            )
             stored = np.ones(len(tablet), np.bool_)
             for failure in failures:
                 stored[slice(None) if failure.rows is None else failure.rows] = False
-            values = await run_by_cost(workers, cost, plan.attribute_values, rows, tablet, stored)
-            if (error := await self.write_attributes(plan.table, values, deadline)) is not None:
-                failures = [*failures, WriteFailure(0, None, error)]
+            return stored
+
+        if not plan.attributes:
+            await write_rows()
+        else:
+            carried = await run_by_cost(workers, cost, plan.carried, rows, tablet)
+            if (error := await self.write_with_attributes(plan.table, carried, write_rows, deadline)) is not None:
+                failures.append(WriteFailure(0, None, error))
         return failures if plan.error is None else [*failures, WriteFailure(0, None, plan.error)]
 
     async def _write_some(
@@ -300,18 +316,46 @@ class TableWriter:
         taken = await run_by_cost(self._node.world.workers, len(kept) / INLINE_ROWS_MAX, rows.take, kept)
         return _at_positions(await self._write(plan, taken, granted, user, deadline), kept)
 
-    async def write_attributes(
-        self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline
+    async def write_with_attributes(
+        self,
+        table: Table,
+        carried: CarriedAttributes,
+        write_rows: Callable[[], Awaitable[BoolArray]],
+        deadline: Deadline,
     ) -> CallerError | None:
-        """Write the attributes of stored rows, given by key and device. Return the error for those rows, if any."""
+        """Write any entries of the table's history, some rows, and then the attributes of those that are stored.
+
+        `write_rows` returns which these are. Return the error for them, if any.
+        """
+        dated = await self._histories.before_rows(
+            table, carried, self._load, deadline, replaces=self._attributes.replaces_values
+        )
         try:
-            if any(values.values()):
-                writer = self._attributes if self._load is None else self._attributes.undoable(self._load.undo)
-                await writer.write(self._catalog.table_storage(table.storage_path), values, deadline)
+            stored = await write_rows()
+        except CallerError as error:
+            if not is_transient(error):  # no repetition will follow
+                await dated.after_rows(np.zeros(len(carried.times), np.bool_), deadline)
+            raise
+        if not dated.has_news:
+            return None
+        values = await run_by_cost(self._node.world.workers, len(stored) / INLINE_ROWS_MAX, carried.last_values, stored)
+        try:
+            await dated.after_rows(stored, deadline)
+            await self._write_attributes(table, values, deadline)
         except CallerError as error:
             incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
             return OutcomeUnknown(incomplete) if is_transient(error) else error
         return None
+
+    async def _write_attributes(self, table: Table, values: dict[str, dict[str, bytes]], deadline: Deadline) -> None:
+        writer = self._attributes if self._load is None else self._attributes.undoable(self._load.undo)
+        try:
+            if any(values.values()):
+                await writer.write(self._catalog.table_storage(table.storage_path), values, deadline)
+        except CallerError as error:
+            if not is_transient(error):
+                await self._histories.confirm(table, values)
+            raise
 
 
 def _at_positions(failures: Iterable[WriteFailure], positions: Int64Array) -> list[WriteFailure]:

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES, SourceP
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.coordinator.histories.writer import HistoryWriter
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.undo.deleted_rows import without_deleted
@@ -27,6 +28,7 @@ from iotdb_cluster.meta.commands import UndoEvent
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.schema import PathPattern, SeriesSpec
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 
 RANGES_SHOWN_MAX = 5
@@ -35,6 +37,10 @@ JOINT_COPIES_MAX = 200  # of one step, which a node reads together because their
 
 async def _refuse_events(event: UndoEvent) -> None:
     raise InvariantViolation(f"a ledger that is only read cannot record the event {event}")
+
+
+async def _confirm(histories: HistoryWriter, table: Table, changed: dict[str, set[str]], _: Deadline) -> None:
+    await histories.confirm(table, changed)
 
 
 class LedgerUndo:
@@ -126,6 +132,23 @@ class LedgerUndo:
                     part = "attributes" if step.kind is StepKind.CHANGE_ATTRIBUTES else "definitions of deleted series"
                     name = self._progress.services.name_of(database.path)
                     self._progress.problems.add(f"A copy with {part} of {name} is missing: {reason}.")
+
+    async def confirm_attributes(self) -> None:
+        """Let the reverted attributes apply from now on, where a history still ends with another value."""
+        services = self._progress.services
+        tables = {database: services.table_at(self._heirs.get(database, database).path) for database in self._listings}
+        for database, table in tables.items():
+            if table is None or self._node.meta.state.tables.history_of(table) is None:
+                continue
+            for step in (step for step in self._listings[database].steps if step.kind is StepKind.CHANGE_ATTRIBUTES):
+                async for page in self._pages_to_restore(
+                    CopyKey(self._undo, database.id, step.number, step.step, None)
+                ):
+                    changed: dict[str, set[str]] = {}
+                    for device, changes in page.attributes.devices.items() if page.attributes else ():
+                        for key in changes:
+                            changed.setdefault(key, set()).add(device)
+                    await self._progress.patiently(partial(_confirm, services.histories, table, changed))
 
     async def _replace_series(self, database: DatabaseRef, specs: Sequence[SeriesSpec]) -> None:
         """Delete series and create them with these declarations. Their points stay in copies, for `restore_newer`."""

@@ -13,6 +13,7 @@ from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.histories.writer import HistoryWriter
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
@@ -40,6 +41,7 @@ class UndoServices:
     attributes: AttributeWriter
     queue: StatementQueue
     refreshing: RefreshServices
+    histories: HistoryWriter
 
     def table_at(self, path: str) -> Table | None:
         """Return the table whose hidden database has this path, unless it has been dropped."""

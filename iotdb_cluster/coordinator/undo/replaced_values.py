@@ -78,6 +78,8 @@ class ReplacingWriter:
 
     async def write_attributes(self, target: DatabaseRef, values: AttributeValues) -> None:
         progress, writer = self._progress, self._progress.services.attributes
+        if (table := progress.services.table_at(target.path)) is not None:
+            await progress.patiently(lambda _: progress.services.histories.before_values(table, values))
         if not self._node.meta.state.features.exact_undo:
             await progress.patiently(partial(writer.store, target, values))
             return
@@ -96,7 +98,7 @@ class ReplacingWriter:
         added: AttributeValues = {}
         replacing: AttributeValues = {}
         devices = list(dict.fromkeys(device for by_device in values.values() for device in by_device))
-        async for page in self._progress.services.attributes.stored_values(target, devices, deadline):
+        async for _, page in self._progress.services.attributes.stored_pages(target, devices, deadline):
             for device, stored in page.items():
                 for key, by_device in values.items():
                     if (value := by_device.get(device)) is not None and value != stored.get(key):

@@ -170,6 +170,8 @@ class _Attempt:
         if await ledger.restore_newer() and has_all_targets and self._current().has_replaced_series:
             await self._advance(UndoEvent.SERIES_REPLACED)
         await ledger.restore_older()
+        if not progress.problems.count:
+            await ledger.confirm_attributes()
         for source, target in copies:
             await self._copy_points(source, target)
 

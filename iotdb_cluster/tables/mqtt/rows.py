@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Hashable, Sequence
 from datetime import UTC, tzinfo
 from functools import cached_property
 from itertools import groupby
 from typing import Any, NamedTuple
 
 import msgspec
+import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.columns import Int64Array
+from iotdb_cluster.common.columns import Column, Int64Array, factorize
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_counts import ValueCounts
 from iotdb_cluster.common.mqtt_payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
 from iotdb_cluster.common.packed_cells import RowPacker
-from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded, most_severe
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
@@ -30,7 +31,7 @@ from iotdb_cluster.tables.column_origins import ORIGIN_PREFIX, origin_of
 from iotdb_cluster.tables.column_quota import ACCOUNT_COLUMNS_MAX, ColumnQuota, account_origin
 from iotdb_cluster.tables.errors import OtherDevice, TimeCollision, semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.layout import attribute_key
+from iotdb_cluster.tables.histories.carried import CarriedAttributes
 from iotdb_cluster.tables.line_protocol.field_types import is_inferred
 from iotdb_cluster.tables.mqtt.device_names import may_be_name
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds, count_values
@@ -487,10 +488,13 @@ def pack_names(timed: Sequence[tuple[MessageRow, int, int]]) -> PackedRows:
     return packed
 
 
-def attribute_values(rows: Iterable[MessageRow]) -> dict[str, dict[str, bytes]]:
-    """Return the last value of each attribute and device."""
-    values: dict[str, dict[str, bytes]] = {}
-    for row in sorted(rows, key=lambda row: row.message):
+def carried_attributes(timed: TimedRows) -> tuple[list[MessageRow], CarriedAttributes]:
+    """Return the rows that have attributes, in the order of their messages, and the values of those."""
+    labeled = sorted((item for item in timed.rows if item[0].layout.attributes), key=lambda item: item[0].message)
+    cells: dict[int, list[bytes | None]] = defaultdict(lambda: [None] * len(labeled))
+    for number, (row, _, _) in enumerate(labeled):
         for column, position in row.layout.attributes:
-            values.setdefault(attribute_key(column), {})[row.device] = to_text(row.values[position]) or b""
-    return values
+            cells[column.id][number] = to_text(row.values[position]) or b""
+    rows, times = [row for row, _, _ in labeled], np.array([time for _, time, _ in labeled], np.int64)
+    columns = {str(column_id): Column.of(DataType.TEXT, texts) for column_id, texts in cells.items()}
+    return rows, CarriedAttributes(*factorize([row.device for row in rows]), times, columns)

@@ -197,6 +197,14 @@ def device_page(
     return pages.build(page.database_id, INT64_MIN), page.next_request
 
 
+def named_devices(table: Table, paths: Sequence[str]) -> Steps[DeviceList]:
+    """Return a list of devices without labels, which need not exist. `paths` are sorted, and at least one."""
+    page: TableListing = yield ListTableDevices(table.storage_path, tuple(paths[:1]), named=True)
+    pages = DevicePages(table, ())
+    pages.add(TableListing.of_paths(page.database_id, list(paths)))
+    return pages.build(page.database_id, INT64_MIN)
+
+
 def device_count(table: Table) -> Steps[int]:
     """Count all devices of a table that is neither a view nor restricted."""
     page: TableListing = yield ListTableDevices(table.storage_path, (table.storage_path,), counted_from=1)

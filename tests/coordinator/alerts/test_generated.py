@@ -27,11 +27,13 @@ from iotdb_cluster.coordinator.alerts.sweep import Change
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
 from tests.simulator.thresholds import declared_thresholds, use_thresholds
-from tests.support.alert_model import ModelAlert
+from tests.support.alert_model import ModelAlert, ModelAttribute
 
 TICK = 10 * SECOND  # all times are multiples of it, and the checks run between two of them
 DEVICES = [("north", "a"), ("north", "b"), ("east", "a"), (None, "it's.c")]
 FIELDS = "temp", "load", "door", "mode"
+LIMITS = "3", "5", "5", "7", "n/a", None
+MODULES = ".alerts.", ".histories.", "changed_devices"  # whose thresholds vary
 STEPS = 9
 TTL_MS = 14 * MINUTE
 
@@ -62,7 +64,15 @@ def alert_forms(delay_ms: int) -> list[ModelAlert]:
             lambda row: row["temp"] > number(row["max_temp"]),
             lambda row: row["temp"] < number(row["max_temp"]) - 2,
             temp,
-            temp,
+            lambda row: row["temp"] - number(row["max_temp"]),
+        ),
+        ModelAlert(
+            f"load > max_temp AND door{lasting}",
+            ["load", "door"],
+            delay_ms,
+            lambda row: row["load"] > number(row["max_temp"]) and row["door"],
+            value=lambda row: row["load"],
+            margin=lambda row: row["load"] - number(row["max_temp"]),
         ),
         ModelAlert(
             f"NOT (temp BETWEEN 2 AND 6){lasting}",
@@ -156,12 +166,13 @@ def comparable(value: object) -> object:
 class History:
     """Changes the rows of a cluster and of the model alike."""
 
-    def __init__(self, trial: AlertTrial, seed: int) -> None:
+    def __init__(self, trial: AlertTrial, seed: int, *, only_limits: bool = False) -> None:
         self.trial = trial
         self.sql = trial.sql
         self.random = random.Random(seed)
         self.rows: dict[tuple, dict[int, dict]] = {device: {} for device in DEVICES}
-        self.limits: dict[tuple, str | None] = dict.fromkeys(DEVICES)
+        self.limits = {device: ModelAttribute() for device in DEVICES}
+        self.carried_share = self.random.choice([0, 0.3, 0.8])  # of the writes, whose rows have limits
         self.retirements: dict[tuple[str, str], list[tuple[int, float]]] = {}  # by alert and unit
         self.has_ttl = self.random.random() < 0.25
         self.frozen_before = -math.inf
@@ -169,6 +180,7 @@ class History:
         self.alerts = {}
         for position in range(4):
             forms = alert_forms(self.random.choice([0, 1, 2, 3, 6, 12]) * TICK)
+            forms = [form for form in forms if "max_temp" in form.text or not only_limits]
             # A value that has expired no longer lasts.
             self.alerts[f"alert{position}"] = self.random.choice(
                 [form for form in forms if len(form.fields) < 2 or not self.has_ttl]
@@ -177,6 +189,14 @@ class History:
     def create_alerts(self) -> None:
         for name, alert in self.alerts.items():
             self.sql(f"CREATE ALERT {name} ON rooms WHEN {alert.text} NOTIFY hook")
+        for limit in self.limits.values():
+            limit.is_recorded = any(alert.value and "max_temp" in alert.text for alert in self.alerts.values())
+
+    def between_ticks(self) -> int:
+        """Return a time of the clock that the next statement will not take to another tick."""
+        if not 0 < self.trial.now % TICK < TICK - 3 * SECOND:
+            self.trial.wait(3 * SECOND + 1)
+        return self.trial.now
 
     def times(self) -> list[int]:
         """Draw consecutive ticks, or those of an existing row: mostly up to the present, some before or after it."""
@@ -195,9 +215,13 @@ class History:
 
     def insert(self) -> None:
         rng, values = self.random, []
+        now, has_limits = self.between_ticks(), rng.random() < self.carried_share and self.frozen_before == -math.inf
         for device in rng.sample(DEVICES, rng.randint(1, len(DEVICES))):
             level, null_share = rng.randrange(10), rng.choice([0, 0.2, 0.7])
+            limit, change_share = self.limits[device].value, rng.choice([0, 0, 0.3])
+            limit = rng.choice([limit, limit, *LIMITS])
             for time in self.times():
+                limit = rng.choice(LIMITS) if rng.random() < change_share else limit
                 level = rng.randrange(10) if rng.random() < 0.3 else level
                 temp = math.nan if rng.random() < 0.07 else level + rng.choice([0, 0.25, 0.5])
                 cells = temp, 9 - level, level > 2, "ok" if level < 5 else f"e{level}"
@@ -205,15 +229,18 @@ class History:
                     field: None if rng.random() < null_share else cell
                     for field, cell in zip(FIELDS, cells, strict=True)
                 }
-                values.append((time, device, row))
+                values.append((time, device, row | {"max_temp": limit if has_limits else None}))
         rng.shuffle(values)
+        for device, attribute in self.limits.items():
+            if carried := {time: row["max_temp"] for time, own, row in values if own == device and row["max_temp"]}:
+                attribute.write(now, self.rows[device], carried, [*carried.values()][-1])
         for time, device, row in values:
             self.rows[device].setdefault(time, {}).update(
                 (field, cell) for field, cell in row.items() if cell is not None
             )
         texts = [f"({time}, {', '.join(map(literal, (*device, *row.values())))})" for time, device, row in values]
         for _ in range(rng.choice([1, 1, 2]) if texts else 0):
-            self.sql(f"INSERT INTO rooms (time, site, unit, {', '.join(FIELDS)}) VALUES {', '.join(texts)}")
+            self.sql(f"INSERT INTO rooms (time, site, unit, {', '.join(FIELDS)}, max_temp) VALUES {', '.join(texts)}")
 
     def selection(self) -> tuple[str, list[tuple[tuple, int]]]:
         times, unit = self.times() or [self.trial.now], self.random.choice([None, *(unit for _, unit in DEVICES)])
@@ -238,10 +265,27 @@ class History:
 
     def set_limit(self) -> None:
         if self.frozen_before == -math.inf:
-            unit, limit = self.random.choice(DEVICES)[1], self.random.choice(["3", "5", "5", "7", "n/a"])
-            existing = self.sql(f"SHOW DEVICES FROM rooms WHERE unit = {literal(unit)}")
-            self.sql(f"UPDATE rooms SET max_temp = '{limit}' WHERE unit = {literal(unit)}")
-            self.limits |= {device[:2]: limit for device in existing}
+            unit, limit = self.random.choice(DEVICES)[1], self.random.choice(LIMITS)
+            existing, now = self.sql(f"SHOW DEVICES FROM rooms WHERE unit = {literal(unit)}"), self.between_ticks()
+            self.sql(f"UPDATE rooms SET max_temp = {literal(limit)} WHERE unit = {literal(unit)}")
+            for site, _, _ in existing:
+                self.limits[site, unit].write(now, self.rows[site, unit], {}, limit)
+
+    def edit_history(self) -> None:
+        """Backdate a limit, or delete an entry other than the first and the last."""
+        device = self.random.choice(DEVICES)
+        entries = self.limits[device].entries
+        times = [time for time in self.times() if time < max(entries, default=0) // TICK * TICK]
+        if not times or self.frozen_before > -math.inf:
+            return
+        site, unit = map(literal, device)
+        if times[0] in entries:
+            where = f"site {'IS' if device[0] is None else '='} {site} AND unit = {unit} AND time = {times[0]}"
+            self.sql(f"DELETE FROM rooms_history WHERE {where}")
+            del entries[times[0]]
+        else:
+            entries[times[0]] = self.random.choice(LIMITS)
+            self.sql(f"INSERT INTO rooms_history VALUES ({times[0]}, {site}, {unit}, '{entries[times[0]] or ''}')")
 
     def retire_or_resume(self) -> None:
         name, (site, unit) = self.random.choice(list(self.alerts)), self.random.choice(DEVICES)
@@ -265,7 +309,9 @@ class History:
 
     def step(self) -> None:
         steps = (
-            [self.insert] * 6 + [self.delete, self.update, self.set_limit] * 2 + [self.retire_or_resume, self.restart]
+            [self.insert] * 6
+            + [self.delete, self.update, self.set_limit, self.edit_history] * 2
+            + [self.retire_or_resume, self.restart]
         )
         for _ in range(self.random.choice([1, 1, 2, 3])):
             self.random.choice(steps)()
@@ -295,10 +341,11 @@ class History:
                 for (site, unit), rows in self.rows.items()
                 for episode in alert.episodes(
                     rows,
-                    {"site": site, "max_temp": self.limits[site, unit]},
+                    {"site": site, "max_temp": self.limits[site, unit].value},
                     now,
                     self.retirements.get((name, unit), ()),
                     outages,
+                    lambda time, limit=self.limits[site, unit]: {"max_temp": limit.at(time)},
                 )
             ]
         )
@@ -313,12 +360,12 @@ class History:
             )
 
 
-def run_history(seed: int) -> None:
+def run_history(seed: int, *, only_limits: bool = False) -> None:
     rng = random.Random(f"thresholds {seed}")
-    own = {key: each for key, each in declared_thresholds().items() if ".alerts." in key or "changed_devices" in key}
+    own = {key: each for key, each in declared_thresholds().items() if any(map(key.count, MODULES))}
     values = {key: rng.choice(each.test_values) for key, each in own.items() if seed % 2 and rng.random() < 0.5}
     with use_thresholds(values), AlertTrial(seed) as trial:
-        history = History(trial, seed)
+        history = History(trial, seed, only_limits=only_limits)
         created = history.random.choice([0, 0, 3])
         for step in range(STEPS):
             if step == created:
@@ -342,6 +389,12 @@ def run_history(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(500))
 def test_episodes_equal_the_model(seed: int) -> None:
     run_history(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(500, 700))
+def test_each_reading_has_the_limit_of_its_time(seed: int) -> None:
+    run_history(seed, only_limits=True)
 
 
 def turn_off_shortcuts(monkeypatch: pytest.MonkeyPatch, suffix: str) -> None:

@@ -268,6 +268,9 @@ def test_receivers_hear_once_of_devices_that_cannot_be_judged(trial: AlertTrial)
     sql("UPDATE rooms SET max_temp = '30' WHERE unit IN ('comma', 'bare')")
     sql("ALTER ALERT warm RETIRE WHERE unit IN ('broken', 'gate')")
     trial.write("text", (0, 5), site="east")
+    trial.wait(MINUTE)  # a first limit applies backward, and a corrected one from the next reading on
+    assert unjudged(sql) == (1, "max_temp is missing or not a number for 1 device (such as site north, unit comma)")
+    trial.write("comma", (0, 5))
     trial.wait(MINUTE)
     assert unjudged(sql) == (0, None)
 

@@ -202,7 +202,7 @@ def test_an_alert_follows_renames_new_tags_wider_types_and_new_limits(trial: Ale
     assert episodes(sql, "worst, unit, worst_", "hot") == [(7, "a", None), (8.5, "a", "x")]
     assert sql("SELECT source_table, field FROM information_schema.alerts") == [("boxes", "kw")]
     sql("ALTER ALERT hot MUTE FOR 1m WHERE box = 'a'")
-    sql("UPDATE boxes SET max_temp = '8'")
+    sql("INSERT INTO boxes_history (time, site, box, max_temp) VALUES (0, 'north', 'a', '8')")
     assert episodes(sql, alert="hot") == [("a", 8.5)]
     trial.wait(20 * SECOND)
     assert trial.told()[-1] == ("a", "withdrawn")
@@ -210,7 +210,7 @@ def test_an_alert_follows_renames_new_tags_wider_types_and_new_limits(trial: Ale
     sql("CREATE OR REPLACE ALERT hot ON boxes WHEN kw > 1 NOTIFY hook")
     assert episodes(sql, alert="hot") == [("a", 7), ("a", 8.5)]
     sql("DROP ALERT hot")
-    sql("UNDO 2")
+    sql("UNDO 1")
     assert episodes(sql, alert="hot") == [("a", 7), ("a", 8.5)]
 
 

@@ -146,7 +146,7 @@ def test_resting_alerts_have_no_rounds_until_something_changes(
     trial.wait(20 * MINUTE)
     assert (reads, states()) == ([], [("CURRENT", True)] * 2)
 
-    trial.sql("UPDATE rooms SET max_temp = '3'")
+    trial.sql("INSERT INTO rooms_history VALUES (now() - 1h, 'north', 'a', '3')")
     trial.until_told(("a", "open"))
     trial.wait(30 * SECOND)
     trial.sql("ALTER TABLE rooms DROP COLUMN load")

@@ -210,7 +210,7 @@ class MemoryNode(BareNode):
         refreshing = SimpleNamespace(
             node=self, scheduler=self.scheduler, queries=SimpleNamespace(load=partial(run_inline, lambda: None))
         )
-        self.services = LinkServices(refreshing, None, None, None)
+        self.services = LinkServices(refreshing, None, None, None, None)
         self.jobs: dict[object, asyncio.Task] = {}
 
     async def start_jobs(self, _: Deadline | None = None) -> None:

@@ -1,0 +1,1 @@
+"""The histories of attributes, without I/O. See docs/design/attribute-histories.md."""
