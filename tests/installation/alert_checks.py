@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from fractions import Fraction
+from functools import partial
 from math import inf
 
 from iotdb_cluster.alerts.pacing import LATE_BURST
@@ -11,6 +12,7 @@ from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.meta import MetaState
 from tests.installation.alerts import RECEIVER, AlertModel, Clock, Episode, Retirement
 from tests.installation.definition_checks import expect_listed
+from tests.installation.histories import checked_attributes
 from tests.installation.inbox import Period, overlaps
 from tests.installation.installation import Installation
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
@@ -18,6 +20,7 @@ from tests.installation.sessions import retry
 from tests.installation.state import Definitions
 from tests.installation.times import cutoff_before
 from tests.installation.wire import RequestFailed
+from tests.support.alert_model import ModelAttribute
 
 CLOCK_SLACK_MS = 3_000  # between the time of a round and that of the statement which waits for it
 UNIT_TAG = 1  # its position
@@ -61,10 +64,16 @@ async def _read_episodes(installation: Installation, table: str, user: str = "ro
     return [Episode(*row) for row in rows]
 
 
+def _labels_at(attribute: ModelAttribute, time: int) -> dict[str, str | None]:
+    return {"model": attribute.at(time)}
+
+
 async def check_episodes(installation: Installation, database: str, defined: Definitions, rows: Sequence[Row]) -> None:
     """Refresh and check the alerts of an idle table. Only the clock can add episodes meanwhile."""
     cutoff = cutoff_before(defined.oldest_hour)
     labels = {unit: {"site": site, "model": defined.models.get(unit)} for unit, site in installation.sites.items()}
+    attributes = await checked_attributes(installation, database, defined)
+    dated = {unit: partial(_labels_at, attribute) for unit, attribute in attributes.items()}
     readers = {"root": set(installation.sites)}
     if database == "cold":
         readers["acme"] = {unit for unit, site in installation.sites.items() if site in defined.customer_sites}
@@ -75,7 +84,7 @@ async def check_episodes(installation: Installation, database: str, defined: Def
         results = {user: await _read_episodes(installation, f"{database}.{name}", user) for user in readers}
         retirements = retirements_of(installation, database, name)
         fewest, most = (
-            alert.expected(rows, labels, cutoff, retirements, clock) for clock in _clocks(installation, began_ms)
+            alert.expected(rows, labels, dated, cutoff, retirements, clock) for clock in _clocks(installation, began_ms)
         )
         for user, units in readers.items():
             actual = {each._replace(worst=None) if each.start < cutoff else each for each in results[user]}

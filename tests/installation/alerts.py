@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from operator import attrgetter, itemgetter
@@ -135,11 +135,12 @@ class AlertModel:
         self,
         rows: Iterable[Row],
         labels: Mapping[str, Reading],
+        dated: Mapping[str, Callable[[int], Reading]],
         cutoff: int,
         retirements: Sequence[Retirement],
         clock: Clock,
     ) -> set[Episode]:
-        """Return the episodes, given the live rows and each unit's tags and attributes.
+        """Return the episodes, given the live rows and each unit's tags and attributes: now, and `dated` by time.
 
         Those that start before the `cutoff` stay as they were, but one that reaches it ends as the live rows say.
         """
@@ -152,10 +153,10 @@ class AlertModel:
         for unit, own in readings.items():
             retired = [(each.start, each.end) for each in retirements if each.unit == unit]
             if episode := continued.get(unit):
-                end = self._end_of_continued(own, labels[unit], retired)
+                end = self._end_of_continued(own, labels[unit], dated[unit], retired)
                 episodes.add(episode._replace(end=end))
                 own = {} if end is None else self._rows_from(own, end)
-            found = self.form.episodes(own, labels[unit], clock.now_ms, retired, clock.outages)
+            found = self.form.episodes(own, labels[unit], clock.now_ms, retired, clock.outages, dated[unit])
             episodes.update(Episode(unit, *each) for each in found)
         return episodes
 
@@ -184,9 +185,15 @@ class AlertModel:
         return unjudged - set(retired)
 
     def _end_of_continued(
-        self, rows: Mapping[int, Reading], labels: Reading, retired: Sequence[tuple[int, int]]
+        self,
+        rows: Mapping[int, Reading],
+        labels: Reading,
+        dated: Callable[[int], Reading],
+        retired: Sequence[tuple[int, int]],
     ) -> int | None:
         ends = [
-            time for time, row in rows.items() if is_reading(self.form, row) and clears(self.form, {**row, **labels})
+            time
+            for time, row in rows.items()
+            if is_reading(self.form, row) and clears(self.form, {**row, **labels, **dated(time)})
         ]
         return min([*ends, *(start for start, _ in retired)], default=None)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 
 from tests.installation.grants import listed_grants
+from tests.installation.histories import SUFFIX
 from tests.installation.installation import Installation
 from tests.installation.model import Violation
 from tests.installation.queries import ALL_ROWS
@@ -58,7 +59,8 @@ async def check_database_definition(edge: Sessions, database: str, defined: Defi
     await check_table_definition(edge, database, defined)
 
     def is_modelled(name: str) -> bool:
-        return name.partition("_")[0] not in (*defined.side_tables, *defined.references.tables)
+        is_history = name == table.partition(".")[2] + SUFFIX
+        return not is_history and name.partition("_")[0] not in (*defined.side_tables, *defined.references.tables)
 
     table = defined.names_in(database)["table"]
     expected = {table.partition(".")[2]: defined.ttl_ms, "saved": None} | dict.fromkeys(defined.alerts)

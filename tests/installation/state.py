@@ -48,6 +48,7 @@ class Definitions:
     expired: list[Row] = field(default_factory=list)  # the center keeps these
     hidden: list[Row] = field(default_factory=list)  # the expired rows that no DELETE has selected
     models: dict[str, str | None] = field(default_factory=dict)  # an attribute, by unit
+    first_models: dict[str, str] = field(default_factory=dict)  # its values before their first recorded change
     secrets: dict[str, str] = field(default_factory=dict)  # by unit; the others have chosen passwords
     secret_name: str = ""
     side_tables: dict[str, SideRows] = field(default_factory=dict)

@@ -9,8 +9,9 @@ from random import Random
 from tests.installation.accounts import Accounts
 from tests.installation.alert_checks import check_episodes
 from tests.installation.checks import check_database
-from tests.installation.definition_checks import check_database_definition, check_table_definition
+from tests.installation.definition_checks import check_database_definition, check_table_definition, expect_listed
 from tests.installation.grants import ANY
+from tests.installation.histories import SUFFIX, checked_attributes
 from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Violation, check_rows
 from tests.installation.readers import Reader, check_changing_rows, check_groups
@@ -75,7 +76,9 @@ async def _copy_table(installation: Installation, rng: Random, backup: Backup, r
     await _let_maintenance_run(installation)
     check_rows(reader.name, await reader.rows(defined.names_in("rescued")), states)
     await check_table_definition(installation.edge, "rescued", defined)
-    await reader.expect("SHOW TABLES FROM rescued", [(selection["table"], str(defined.ttl_ms or "INF"))])
+    listed = {row for row in await installation.edge.select("SHOW TABLES FROM rescued") if not row[0].endswith(SUFFIX)}
+    expect_listed("tables", listed, {(selection["table"], str(defined.ttl_ms or "INF"))})
+    await checked_attributes(installation, "rescued", defined)
 
 
 async def _copy_archive(installation: Installation, rng: Random, backup: Backup, reader: Reader) -> None:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from random import Random
 
 from tests.installation.firmware import Firmware
+from tests.installation.histories import before_change
 from tests.installation.installation import Installation
 from tests.installation.interfaces import LOADERS
 from tests.installation.model import DOORS, SITES, TEMPS, Correction, Insert, Row, State
@@ -88,6 +89,7 @@ async def delete_device(installation: Installation, rng: Random) -> None:
     statement = f"DELETE DEVICES FROM {{table}} WHERE {condition.sql}"
     await installation.change(rng, Correction(condition.holds, lambda _: None), statement)
     installation.defined.models.pop(unit, None)
+    installation.defined.first_models.pop(unit, None)
     for view in installation.defined.views.values():
         view.forget(unit)
 
@@ -98,6 +100,7 @@ async def set_attribute(installation: Installation, rng: Random) -> None:
     unit = installation.example(rng).unit
     changes = {unit: f"mark{rng.randrange(100)}"} | {other: None for other in models if rng.random() < 0.5}
     for unit, model in changes.items():
+        await before_change(installation, unit, model)
         models[unit] = model
         value = repr(model) if model else "NULL"
         await installation.change(rng, Insert({}), f"UPDATE {{table}} SET model = {value} WHERE {of_unit(unit).sql}")
