@@ -222,6 +222,7 @@ class Dating:
             old = self._values(key)
             new, confirmed = _marks(state, own.last, np.union1d(origins.devices, changes.devices), old)
             is_early = is_set(state.current) | is_set(old) | (not defers)
+            is_early[state.history.devices] = True
             self._has_deferred |= not is_early[changes.devices].all()
             self._early[number] = early = NewEntries(*(part[is_early[part.devices]] for part in (origins, changes)))
             differing = np.flatnonzero(is_early & (new != old))

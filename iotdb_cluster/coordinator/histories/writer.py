@@ -176,6 +176,6 @@ def _divide(
             since[device] = unchanged_since(mark, current)
             if first_times[device] < since[device]:
                 doubtful.add(device)
-        elif current is not None or mark is not None:  # a first value applies backward, without an entry
+        else:  # even a first value needs an entry if the history has outlived an expired device
             doubtful.add(device)
     return since, doubtful

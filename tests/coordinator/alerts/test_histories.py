@@ -110,6 +110,9 @@ def test_a_first_value_applies_backward_and_a_silence_tests_the_present_one(room
     assert (rooms.starts(), rooms.starts("quiet")) == ([1, 6], [])
     rooms.send((3, "1", 2), (4, None, 2), (5, "7", 2), unit="c")
     assert rooms.starts() == [1, 3, 6]
+    rooms.sql("INSERT INTO rooms_history VALUES (0, 'north', 'd', '50')")  # as that of an expired device
+    rooms.send((2, "1", 2), unit="d")
+    assert rooms.starts() == [1, 2, 3, 6]
 
 
 def test_tablets_lines_and_messages_date_their_values() -> None:
