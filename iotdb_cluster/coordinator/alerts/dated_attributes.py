@@ -8,6 +8,7 @@ from functools import partial
 
 import numpy as np
 
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
@@ -15,9 +16,9 @@ from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, unite
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
-from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.histories.dating import delete_entries
 from iotdb_cluster.coordinator.views.changes import ViewChanges
+from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
 from iotdb_cluster.data.change_tracking import TrackedSource
 from iotdb_cluster.data.changed_devices import ANY_NODE, DeviceChange
@@ -89,7 +90,8 @@ class FollowedAttributes(DatedAttributes):
 
     def __init__(
         self,
-        services: AlertServices,
+        services: RefreshServices,
+        copies: Cache[object, History],
         queries: AlertQueries,
         source: Table,
         attribute_ids: Collection[int],
@@ -97,6 +99,7 @@ class FollowedAttributes(DatedAttributes):
     ) -> None:
         super().__init__(queries, source)
         self._services = services
+        self._copies = copies
         self._attribute_ids = attribute_ids
         self._trackers = trackers
         self._key = object()  # of the copy in the node's cache
@@ -106,14 +109,14 @@ class FollowedAttributes(DatedAttributes):
         self._tracked: Table | None = None
 
     def close(self) -> None:
-        self._services.histories.pop(self._key)
+        self._copies.pop(self._key)
 
     def tracked(self) -> tuple[TrackedSource, ...]:
         """Return the further sources for the next claim."""
         history = self._tracked = self._history
         if history is None:
             return ()
-        storage = self._services.refreshing.catalog.table_storage(history.storage_path)
+        storage = self._services.catalog.table_storage(history.storage_path)
         return (TrackedSource((storage.id,), (), from_ms(CELL_MS, self._node.settings.timestamp_precision), 0, ""),)
 
     async def _some_entries(self, history: Table, high: int, rows_max: int) -> tuple[History, bool]:
@@ -125,7 +128,7 @@ class FollowedAttributes(DatedAttributes):
         if (history := self._tracked) is None:
             self.close()
             return relabeled_changes(claim.relabeled)
-        own, cache, run = claim.of_joined(0), self._services.histories, self._node.world.workers.run
+        own, cache, run = claim.of_joined(0), self._copies, self._node.world.workers.run
         changes = own.changes
         is_continued = claim.replaced_ids == self._claims
         self._claims = {}
@@ -182,11 +185,11 @@ class FollowedAttributes(DatedAttributes):
         return not self._is_outdated
 
     async def read(self, paths: Callable[[], Sequence[str]] | None, times: tuple[int, int], detail: Detail) -> History:
-        copy = self._services.histories.get(self._key)
+        copy = self._copies.get(self._key)
         return copy if copy is not None and await self._is_current() else await super().read(paths, times, detail)
 
     async def for_search(self, low: int, high: int) -> History:
-        copy = self._services.histories.get(self._key)
+        copy = self._copies.get(self._key)
         return await super().for_search(low, high) if copy is None else copy
 
     async def trim(self, before: int, confirm: Callable[[], Awaitable[None]]) -> None:
@@ -198,7 +201,7 @@ class FollowedAttributes(DatedAttributes):
         grids = 1, *(from_ms(length_ms, precision) for length_ms in (HOUR_MS, DAY_MS))
         if ranges := await self._node.world.workers.run(ended_entries, entries, grids, pool=Pool.LONG):
             await confirm()
-            await delete_entries(self._services.refreshing, self._source, history, ranges)
+            await delete_entries(self._services, self._source, history, ranges)
 
 
 def relabeled_changes(devices: set[str]) -> ViewChanges:

@@ -106,7 +106,11 @@ class AlertRefresher:
         self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
         self._trackers = TrackerClient(node, binding.storage_id)
         dated = self._plan.dated_attributes
-        self._dates = FollowedAttributes(services, self._queries, source, dated, self._trackers) if dated else None
+        self._dates = (
+            FollowedAttributes(services.refreshing, services.histories, self._queries, source, dated, self._trackers)
+            if dated
+            else None
+        )
         self._search = DeviceSearch(self._queries, self._plan, self._dates)
         self._search_key = source.id, self._plan.rows.name, binding.owner, binding.derivation.zone
         self._store = EpisodeStore(services.refreshing, self._queries, binding)
