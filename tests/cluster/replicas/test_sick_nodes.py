@@ -32,6 +32,7 @@ class Observed(Trial):
         self.count = 0
         self.latencies_ms(self.numbers, 1)
         self.until(self.is_balanced)
+        self.until(lambda: sum(map(len, self.terms().values())) == nodes + 1)  # the former leaders have heard of it
 
     def is_balanced(self) -> bool:
         return all(self.leader(number) == number for number in self.numbers)
