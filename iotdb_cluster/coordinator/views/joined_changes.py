@@ -116,7 +116,7 @@ class JoinedChanges:
         }
         self._followed: object = None  # identifies the last claim whose changes have reached the copies
         self._is_reflected = False  # whether the view and its trackers reflect the copies
-        self._has_loaded = False  # since the last claim, so a copy may have changes that are still pending
+        self._is_ahead = False  # whether a copy may have been loaded with changes that are still pending
 
     @property
     def has_work(self) -> bool:
@@ -132,11 +132,12 @@ class JoinedChanges:
         losses = self._node.meta.state.losses[-1:]
         has_copies = self._followed == (claim.replaced_ids, losses)
         is_reflected = not self._writer.has_met_other_writers() and self._is_reflected
-        self._followed, self._is_reflected, self._has_loaded = None, False, False
+        was_ahead = self._is_ahead
+        self._followed, self._is_reflected, self._is_ahead = None, False, False
 
         stale, missed = [], []
         for index, side in enumerate(self._sides):
-            found = await self._findings(side, claim.of_joined(index), has_copies, is_reflected)
+            found = await self._findings(side, claim.of_joined(index), has_copies, is_reflected, was_ahead)
             stale += found.stale
             missed += found.missed
         if missed:
@@ -144,7 +145,9 @@ class JoinedChanges:
         self._followed = claim.ids, losses
         return await self._run(self._of_view, stale) if stale else ViewChanges()
 
-    async def _findings(self, side: _Side, claim: ViewClaim, has_copy: bool, is_reflected: bool) -> _Findings:
+    async def _findings(
+        self, side: _Side, claim: ViewClaim, has_copy: bool, is_reflected: bool, was_ahead: bool
+    ) -> _Findings:
         """Translate a table's changes. Unless it `has_copy`, that may lack changes which others have released."""
         has_changes = any(tracker.has_changes for tracker in claim.trackers.values())
         possible = await self._run(side.of_rows, claim) if has_changes else _Findings([], [])
@@ -153,10 +156,12 @@ class JoinedChanges:
             return possible
         if not has_copy or (differences := await copy.update(claim.changes)) is None:
             await copy.load()
-            self._has_loaded |= copy.is_loaded
+            self._is_ahead |= copy.is_loaded
             return possible
         exact = await self._run(side.of_facts, differences)
-        return _Findings(exact if is_reflected else exact + possible.stale, exact)
+        return _Findings(
+            exact if is_reflected else exact + possible.stale, exact + possible.missed if was_ahead else exact
+        )
 
     def _of_view(self, changes: Sequence[JoinedChange]) -> ViewChanges:
         common: Intervals = ()
@@ -169,7 +174,8 @@ class JoinedChanges:
         return ViewChanges(common, tuple(by_device))
 
     async def record_release(self, _claim: ViewClaim) -> None:
-        self._is_reflected = not (self._has_loaded and await self._may_have_new_facts())
+        self._is_ahead = self._is_ahead and await self._may_have_new_facts()
+        self._is_reflected = not self._is_ahead
 
     async def _may_have_new_facts(self) -> bool:
         """Return whether a reference table may have changed since the claim."""

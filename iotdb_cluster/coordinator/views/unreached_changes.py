@@ -50,10 +50,22 @@ async def unreached_times(
     for times, devices, is_new in frozen:
         groups = await node.world.workers.run(reads.labels.groups_of, devices, pool=Pool.LONG)
         extent = () if is_new and groups.is_all else await _stored_windows(node, reads, times, groups)
-        if not extent and await reads.has_source_rows(INT64_MIN, middle, devices):
-            extent = await _stored_windows(node, reads, times, EVERYTHING)
+        may_lack_rows = reads.plan.omits_rows or not extent
+        if may_lack_rows and await reads.has_source_rows(INT64_MIN, middle, devices):
+            extent = await _source_history(node, reads, times, unfrozen[0][0])
         found.append(intersect([times, extent]))
     return unite(found)
+
+
+async def _source_history(node: NodeContext, reads: RollupReads, times: Intervals, frozen_end: int) -> Intervals:
+    """Return the frozen windows in which the first table may have had rows."""
+    if not reads.plan.omits_rows:
+        return await _stored_windows(node, reads, times, EVERYTHING)
+
+    # The view's rows do not show when those of the source began, but only whether any have reached a frozen window.
+    _, last = await node.world.workers.run(reads.plan.windows.bounds, frozen_end, pool=Pool.LONG)
+    has_begun = await reads.has_source_rows(INT64_MIN, last, EVERYTHING)
+    return times if has_begun or await reads.stored_extent(INT64_MIN, frozen_end - 1) else ()
 
 
 async def _stored_windows(node: NodeContext, reads: RollupReads, times: Intervals, groups: LabelChoice) -> Intervals:

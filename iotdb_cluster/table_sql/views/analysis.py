@@ -21,7 +21,7 @@ from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.functions.aggregates.readings import COUNTER_AGGREGATES
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
-from iotdb_cluster.table_sql.plan.nodes import JoinKind
+from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Filter, Join, JoinKind, PlanNode
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
 from iotdb_cluster.table_sql.views.held import ViewHold, view_hold
@@ -66,6 +66,7 @@ class RollupPlan:
     has_counter_function: bool
     joined: tuple[JoinedTable, ...]
     has_window_function: bool
+    omits_rows: bool  # a condition or an inner join can leave out rows of `source`, or groups
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -145,7 +146,12 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         any(function.name in _COUNTER_FUNCTIONS for function in workspace.functions),
         joined,
         "window" in translation.operations,
+        any(map(_omits_rows, bound[0].plan.bottom_up())),
     )
+
+
+def _omits_rows(node: PlanNode) -> bool:
+    return isinstance(node, Filter) or (isinstance(node, Join | AsofJoin) and node.kind is not JoinKind.LEFT)
 
 
 def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:

@@ -207,6 +207,40 @@ def test_forgotten_key_of_an_inner_join_is_a_gap(trial: Trial, sql: SqlSession):
     assert status(sql)["state"] == "INCOMPLETE"
 
 
+@pytest.mark.parametrize("query", [REVENUE.replace("LEFT ", ""), REVENUE.replace("GROUP", "WHERE price > 0 GROUP")])
+@pytest.mark.parametrize(("ages", "state"), [((0, 8, 15, 20), "INCOMPLETE"), ((0, 8), "CURRENT")])
+def test_fact_before_the_first_row_of_the_view_is_a_gap(
+    trial: Trial, sql: SqlSession, query: str, ages: tuple[int, ...], state: str
+):
+    now = start_of_next_hour(trial)
+    insert(sql, [(now - age * DAY, "a", 10) for age in ages])
+    sql(f"INSERT INTO terms (since, meter, price) VALUES ({now - 17 * DAY}, 'a', 8)")
+    create(sql, query)
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={10 * DAY}")
+    sql("INSERT INTO terms (since, meter, price) VALUES (0, 'a', 8)")
+    refreshed(sql, "v")
+    assert status(sql)["state"] == state
+
+
+def test_fact_between_a_claim_and_the_first_copy_is_a_gap(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+):
+    async def load_later(copy: ReferenceCopy) -> None:
+        monkeypatch.undo()
+        await sql.rows("INSERT INTO models (meter, rated) VALUES ('a', 40)")
+        await copy.load()
+
+    insert(sql, [(start_of_next_hour(trial) - age * DAY, "a", 10) for age in (0, 20)])
+    sql("INSERT INTO models (meter, rated) VALUES ('a', 20)")
+    create(sql, LOAD)
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={10 * DAY}")
+    monkeypatch.setattr(ReferenceCopy, "load", load_later)
+    trial.restart_all()
+    refreshed(sql, "v")
+    assert [row[2] for row in refreshed(sql, "v")] == [0.5, 0.25]
+    assert status(sql)["state"] == "INCOMPLETE"
+
+
 def test_joined_table_is_bound_by_id_and_a_drop_stops_the_view(sql: SqlSession):
     insert(sql, [(0, "a", 10)])
     sql("INSERT INTO models (meter, rated) VALUES ('a', 20)")
