@@ -19,7 +19,6 @@ from iotdb_cluster.meta import META_GROUP
 
 NODES = 4
 RESTARTED_NODE = 2
-ABSENT_NODE = 3
 WRITE_PAUSE_S = 0.5
 WRITE_TIMEOUT_S = 120
 JOIN_TIMEOUT_S = 7_200
@@ -90,15 +89,25 @@ class _Steps:
         self._start(RESTARTED_NODE)
         return elections
 
+    def _receiver_of_writes(self) -> int:
+        """Return the last node of a data group that the writer reaches. Which groups it does depends on the date."""
+        before = {(replica.group, replica.node): replica.commit for replica in self._installation.replicas()}
+        enough = self._writer.acknowledged + 3
+        _wait_until(lambda: self._writer.acknowledged >= enough, "the writes have stopped")
+        replicas = [replica for replica in self._installation.replicas() if replica.group != META_GROUP]
+        busiest = max(replicas, key=lambda replica: replica.commit - before.get((replica.group, replica.node), 0))
+        seeds = {replica.node for replica in replicas if replica.group == busiest.group}
+        return max(node for node in range(1, NODES + 1) if self._processes.member(node).seed in seeds)
+
     def absence(self) -> int:
         """Keep a node away until a leader has discarded entries that it lacks, so that it needs a snapshot."""
         installation = self._installation
-        elections, groups = self._stop(ABSENT_NODE)
+        absent = self._receiver_of_writes()
+        elections, groups = self._stop(absent)
         commits = {replica.group: replica.commit for replica in installation.replicas() if replica.role == "leader"}
         enough = self._writer.acknowledged + 2 * self._options.log_entries
         self._writer.pause_s = 0
         _wait_until(lambda: self._writer.acknowledged >= enough, "the writes have not ended")
-        self._writer.pause_s = WRITE_PAUSE_S
 
         def needs_snapshot() -> bool:
             leaders = (replica for replica in installation.replicas() if replica.role == "leader")
@@ -106,7 +115,8 @@ class _Steps:
             return any(leader.group in missed and leader.first > commits[leader.group] + 1 for leader in leaders)
 
         _wait_until(needs_snapshot, "no leader has shortened its log")
-        self._start(ABSENT_NODE)
+        self._writer.pause_s = WRITE_PAUSE_S
+        self._start(absent)
         return elections
 
     def backup(self) -> int:
