@@ -9,7 +9,7 @@ from msgspec import UNSET, structs
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
 from iotdb_cluster.common.time_ranges import coarsen, complement, subtract, unite
-from iotdb_cluster.meta import alerts
+from iotdb_cluster.meta import alerts, private_tags
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Derivation, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -39,6 +39,8 @@ def replace_query(old: Table, change: changes.DefineDerivedTable, below: Callabl
     derivation = structs.replace(
         derivation, missed=old.derivation.missed, suspect=old.derivation.suspect, stalled=old.derivation.stalled
     )
+    if old.private_tags is not None:
+        derivation = private_tags.limited_to(derivation, old.private_tags)
     if old.alert and derivation.alert:
         derivation = structs.replace(derivation, alert=alerts.replace_rule(old.alert, derivation.alert))
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms

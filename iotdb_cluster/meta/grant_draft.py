@@ -155,8 +155,9 @@ class GrantDraft:
             elif self._tests_same_tags(own, grant):
                 table = self._catalog.get(*grant.scope)
                 condition = own.condition if table is None else own.condition_in(table.id)
-                # For the receiver, `current_user` would be another device.
-                yield own._replace(condition=for_user(condition, user))
+                if table is None or own.scope.table or table.are_private(tags_of(condition)):
+                    # For the receiver, `current_user` would be another device.
+                    yield own._replace(condition=for_user(condition, user))
 
     def _tests_same_tags(self, own: TagGrant, grant: TagGrant) -> bool:
         """Return whether equal names mean the same tags in all tables of a grant, although some were renamed."""

@@ -37,7 +37,7 @@ from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
-from iotdb_cluster.meta.grant_changes import GrantChange, end_unsupported_grants
+from iotdb_cluster.meta.grant_changes import GrantChange, end_unsupported_grants, end_unsupported_sharing
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.links import Links
@@ -659,6 +659,9 @@ class MetaState:
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
 
+                if command.change.get("type") in ("DefineDerivedTable", "RenameTable"):
+                    end_unsupported_sharing(self.auth, self.tables)
+
                 # The catalog returns a refusal instead of raising it. The feature flags keep the state equal on nodes
                 # of different releases, and when an old log is replayed.
                 is_rename = command.change.get("type") == "RenameColumn" and "refused" not in value
@@ -825,6 +828,7 @@ class MetaState:
                 restore = restores.publishable(databases, attempt)
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
                 tag_grants.bind_granted_tags(self.auth, self.tables, command.database.name, command.granted_tags)
+                end_unsupported_sharing(self.auth, self.tables)
                 self.links.record_restored_tables(self.tables)
                 self.links.restore_names(self.tables, command.sent_names, restore.new_ids)
             case commands.PublishTree(definitions=definitions):

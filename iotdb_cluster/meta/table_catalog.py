@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import alerts, derived_tables, histories, reference_tables, saved_queries
+from iotdb_cluster.meta import alerts, derived_tables, histories, private_tags, reference_tables, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
@@ -206,7 +206,9 @@ class TableCatalog:
         if isinstance(change, changes.CreateTable):
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineDerivedTable):
-            return self._define_derived_table(change)
+            removed, stored = self._define_derived_table(change)
+            self._narrow_private_tags()
+            return removed, stored and self.current(stored)
         if isinstance(change, changes.DefineInternalTable):
             return self._define_internal_table(change)
         if isinstance(change, changes.DefineHistory):
@@ -392,6 +394,10 @@ class TableCatalog:
         fields = change.database, change.table, change.columns, ttl_ms, change.comment
         _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
         return [], None if new is None else self._store(structs.replace(new, derivation=change.derivation))
+
+    def _narrow_private_tags(self) -> None:
+        for view in private_tags.narrowed_views(self.derived_tables()):
+            self._store(view)
 
     def _define_internal_table(self, change: changes.DefineInternalTable) -> tuple[list[Table], Table | None]:
         if (view := self.by_id(change.database, change.table_id)) is None:
@@ -632,6 +638,7 @@ class TableCatalog:
             self._store(
                 self._relinked(structs.replace(table, line_source=None) if table.line_source in taken else table)
             )
+        self._narrow_private_tags()  # a source may have got another query since the drop
 
     def _relinked(self, table: Table) -> Table:
         """Return a restored table. A history is no longer one if its source is missing, or has got another."""

@@ -11,6 +11,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import commands, undo_interims
+from iotdb_cluster.meta.grant_changes import end_unsupported_sharing
 from iotdb_cluster.meta.links import Links, linked_tables
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.records import NO_OWNER
@@ -239,6 +240,7 @@ def revive_tables(
             undo_interims.note_new_columns(state, tables[table.name], table)
         tables[table.name] = table
     catalog.add_restored(database, list(tables.values()))
+    end_unsupported_sharing(state.auth, catalog)
     for name, receivers in dropped.receivers_needing_grant.items():
         granted = state.receivers.granted_for(state.auth, tables[name])
         for receiver in receivers:

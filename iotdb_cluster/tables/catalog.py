@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from functools import cached_property
 
@@ -257,6 +257,10 @@ class Derivation(msgspec.Struct, frozen=True):
     * `alert` is set if its rows are the episodes of an alert. Since level 11.
     * `is_filling` is set, and queries wait, until the rows of a new query have been computed once. Since level 12.
     * `joined` are the further tables of the query. Since level 12.
+    * `copied_tags` has the position of each tag whose value selects only source rows with that value, and the position
+      of that tag in each source. It is unset in an alert, and in a plain view of a table. Since level 12.
+    * `private_tags` are the positions of the tags by which a grant on a database can cover it. It is set once its rows
+      may have come from a join or a window function, also through another view. Since level 12.
     """
 
     query: str
@@ -278,6 +282,8 @@ class Derivation(msgspec.Struct, frozen=True):
     alert: AlertRule | msgspec.UnsetType = msgspec.UNSET
     is_filling: bool | msgspec.UnsetType = msgspec.UNSET
     joined: tuple[ViewSource, ...] | msgspec.UnsetType = msgspec.UNSET
+    copied_tags: tuple[tuple[int, tuple[int, ...]], ...] | msgspec.UnsetType = msgspec.UNSET
+    private_tags: tuple[int, ...] | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def sources(self) -> tuple[ViewSource, ...]:
@@ -465,6 +471,18 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
         if self.query is not None:
             return any(source.table_id == table_id and column_id in source.used_ids for source in self.query.sources)
         return self.derivation is not None and self.derivation.reads_column(table_id, column_id)
+
+    @property
+    def private_tags(self) -> tuple[int, ...] | None:
+        """The `private_tags` of a derived table, or None if no row has the values of neighbors or of joined tables."""
+        private = msgspec.UNSET if self.derivation is None else self.derivation.private_tags
+        return None if private is msgspec.UNSET else private
+
+    def are_private(self, tag_names: Iterable[str]) -> bool:
+        """Return whether the rows that a condition on some tags selects reveal no source row outside that condition."""
+        if (private := self.private_tags) is None:
+            return True
+        return {tag.name for position, tag in enumerate(self.tags) if position in private}.issuperset(tag_names)
 
     @property
     def owner(self) -> str | None:

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Iterator, Sequence
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, tags_of
-from iotdb_cluster.auth.tag_grants import TagGrants
+from iotdb_cluster.auth.tag_grants import TagGrant, TagGrants
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.tables.catalog import Table
@@ -26,12 +26,18 @@ def missing_tags(table: Table, condition: TagCondition) -> list[str]:
     return sorted(set(tags_of(condition)) - {tag.name for tag in table.tags})
 
 
+def covers(grant: TagGrant, table: Table) -> bool:
+    """Return whether a grant applies to a table in its scope. Unless it names the table, its tags must be private."""
+    condition = grant.condition_in(table.id)
+    return not missing_tags(table, condition) and (bool(grant.scope.table) or table.are_private(tags_of(condition)))
+
+
 def covering_conditions(held: Sequence[TagGrants], privilege: TablePrivilege, table: Table) -> Iterator[TagCondition]:
-    """Yield the conditions of the grants on a table that has all their tags. A saved query has no devices to test."""
+    """Yield the conditions of the grants that cover a table. A saved query has no devices to test."""
     for grants in held if table.query is None else ():
         for grant in grants.on(privilege, ObjectName(table.database, table.name)):
-            if not missing_tags(table, condition := grant.condition_in(table.id)):
-                yield condition
+            if covers(grant, table):
+                yield grant.condition_in(table.id)
 
 
 def devices_of_grants(held: Sequence[TagGrants], user: str, privilege: TablePrivilege, table: Table) -> GrantedDevices:

@@ -88,7 +88,8 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Derivation": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling joined",
+    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling joined "
+    "copied_tags private_tags",
     "ViewSource": "database table_id columns written_database written_name reach",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
@@ -134,6 +135,8 @@ ROLLUP = Derivation(
     renamed_columns=(("rate", 1),),
     is_filling=True,
     joined=(ViewSource("plant", 2, (("price", 1),), "plant", "terms", 60),),
+    copied_tags=((0, (0, 1)),),
+    private_tags=(0,),
     alert=AlertRule(
         "pumps",
         60,

@@ -12,7 +12,7 @@ from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.grant_coverage import missing_tags
+from iotdb_cluster.tables.grant_coverage import covers, missing_tags
 
 
 def held_grants(auth: AuthState, name: str, is_role: bool, *, only_options: bool = False) -> list[TagGrant]:
@@ -41,6 +41,15 @@ def common_scope(left: ObjectName, right: ObjectName) -> ObjectName | None:
 def _are_disjoint(left: TagCondition, right: TagCondition) -> bool:
     tests = {test.tag: test for test in left}
     return any(test.tag in tests and test.choices.isdisjoint(tests[test.tag].choices) for test in right)
+
+
+def _may_reveal(grant: TagGrant, view: Table, condition: TagCondition) -> bool:
+    """Return whether a grant may show, in a view of its scope, values of the source rows that meet a condition."""
+    if view.private_tags is not None and not covers(grant, view):
+        return False
+    return not _are_disjoint(
+        tuple(test for test in grant.condition_in(view.id) if view.are_private([test.tag])), condition
+    )
 
 
 class GrantReach:
@@ -74,14 +83,16 @@ class GrantReach:
         """Return a scope in which `grant` may reach rows of `other` with the same privilege, or None."""
         if grant.privilege != other.privilege:
             return None
-        if (scope := common_scope(grant.scope, other.scope)) is not None:
-            if not all(_are_disjoint(*pair) for pair in self.condition_pairs(grant, other, scope)):
-                return scope
-        elif grant.privilege is TablePrivilege.SELECT:
+        scope = common_scope(grant.scope, other.scope)
+        if scope is not None and not all(_are_disjoint(*pair) for pair in self.condition_pairs(grant, other, scope)):
+            return scope
+        if grant.privilege is TablePrivilege.SELECT:
             for view in self._readers[other.scope]:
+                if scope is not None and view.private_tags is None:  # the conditions have been compared
+                    continue
                 is_shared = not grant.condition or view.query is None  # otherwise the grants on its sources apply
                 is_reached = is_shared and grant.scope.covers(scope_of(view))
-                if is_reached and not _are_disjoint(grant.condition_in(view.id), other.condition):
+                if is_reached and _may_reveal(grant, view, other.condition):
                     return scope_of(view)
         return None
 

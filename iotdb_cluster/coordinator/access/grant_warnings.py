@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import product
 
+from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import split, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.coordinator.access.grant_reach import GrantReach, as_user, held_grants
+from iotdb_cluster.coordinator.access.shared_views import sharing_warning
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
@@ -96,7 +98,10 @@ def _condition_warning(state: MetaState, statement: Grant) -> WarningText | None
 async def grant_warning(state: MetaState, statement: Grant) -> WarningText | None:
     """Return a warning about a GRANT or REVOKE that has been applied."""
     if statement.grant:
-        return _condition_warning(state, statement) if statement.condition else None
+        if not statement.condition:
+            return None
+        table = state.tables.get(*statement.scope) if TablePrivilege.SELECT in statement.privileges else None
+        return (table and sharing_warning(table, statement.condition)) or _condition_warning(state, statement)
     if not statement.privileges:
         return None
     name = statement.name

@@ -107,7 +107,10 @@ class Exposure(NamedTuple):
         condition = for_user(grant.condition_in(self.table.id), user)
         if any(test.tag not in names.tags for test in condition):
             return []
-        return self._with_values({names.tags.index(test.tag): test.values for test in condition})
+        values = {names.tags.index(test.tag): test.values for test in condition}
+        private = self.table.private_tags
+        is_covered = grant.scope.table or private is None or values.keys() <= set(private)
+        return self._with_values(values) if is_covered else []
 
     def charted(self, chart: Chart, names: TableNames) -> list[Reach]:
         """Return the paths that a chart selects here."""
@@ -132,6 +135,21 @@ def charted_series(chart: Chart) -> Iterator[Reach]:
         yield Reach({level: frozenset([node]) for level, node in nodes})
 
 
+def _copied_tags(view: Table, source: Table) -> dict[int, int]:
+    """Return, by the position of a tag of a view, the position of the tag by which it selects the rows of a source."""
+    if (derivation := view.derivation) is None:
+        return {}
+    if (private := view.private_tags) is not None:
+        if derivation.alert:
+            return {position: position for position in private}
+        index = [link.table_id for link in derivation.sources].index(source.id)
+        return {own: originals[index] for own, originals in derivation.copied_tags or () if own in private}
+    positions = {tag.id: position for position, tag in enumerate(source.tags)}
+    column_ids = {tag.name: tag.id for tag in source.tags} | dict(derivation.source_columns)
+    copied = {own: positions.get(column_ids.get(tag.name, -1)) for own, tag in enumerate(view.tags)}
+    return {own: other for own, other in copied.items() if other is not None}
+
+
 def views_over(
     source: Exposure,
     views: Mapping[int, Sequence[Table]],
@@ -145,14 +163,6 @@ def views_over(
     for view in views.get(source.table.id, ()):
         if column_id is not None and not view.reads_column(source.table.id, column_id):
             continue
-        positions = {tag.id: position for position, tag in enumerate(source.table.tags)}
-        column_ids = (
-            {tag.name: tag.id for tag in source.table.tags} | dict(view.derivation.source_columns)
-            if view.derivation
-            else {}
-        )
-        copied = {position: positions.get(column_ids.get(tag.name, -1)) for position, tag in enumerate(view.tags)}
-        levels = {
-            own: source.levels[other] for own, other in copied.items() if other is not None and other in source.levels
-        }
+        copied = _copied_tags(view, source.table)
+        levels = {own: source.levels[other] for own, other in copied.items() if other in source.levels}
         yield Exposure(view, owners_reach(view, source), levels, source.is_of_tree)

@@ -18,6 +18,7 @@ from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of, duration_literal
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
+from iotdb_cluster.coordinator.access.shared_views import definition_warnings
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.histories.creation import define_history
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -146,15 +147,16 @@ class AlertStatements:
         copies = dict(zip((tag.name for tag in source.tags), own_tags, strict=False))
         inherited = await tags_of_view(state, statement.table, source, copies)
         is_history_new = lacks_history(state, source, plan.dated_attributes)
-        deadline = node.write_deadline()
+        deadline, earlier_views = node.write_deadline(), state.tables.derived_tables()
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
+        sharing = await definition_warnings(node.meta.state, statement.table, earlier_views)
 
         if is_history_new:
             await self._define_history(source, plan)
         first_round = await self._first_round(statement)
         silence = self._receiver_warning(statement.receivers, old)
-        completion = completion_with(first_round, silence, *plan.warnings)
+        completion = completion_with(first_round, silence, *sharing, *plan.warnings)
         history = node.meta.state.tables.history_of(source)
         if not (is_history_new and history):
             return completion

@@ -12,7 +12,7 @@ from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tables.alert_statements import definition_of
-from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, KEPT_DATABASE, Database, SavedQuery, Table
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, KEPT_DATABASE, Database, Derivation, SavedQuery, Table
 from iotdb_cluster.tables.column_quota import without_sender
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_alert, unknown_database, unknown_table
 from iotdb_cluster.tables.grant_coverage import covering_conditions, names_scope, resolve_grants
@@ -25,7 +25,8 @@ from iotdb_cluster.tables.statements import RelationKind, check_kind
 _ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
 _NOT_COVERED = (
     "your grants by tag do not cover it. It needs a grant with WHERE on tags that it has, or for a view with a query "
-    "on its database and sources; one without WHERE would cover all its devices"
+    "on its database and sources; one without WHERE would cover all its devices. A materialized view with the values "
+    "of neighbors or of joined tables may need a grant that names it"
 )
 _ALL_DEVICES_NEEDED = "this concerns all devices, and your grants are limited by tag. Ask an administrator to run it"
 
@@ -151,6 +152,16 @@ class TableAccess:
     def sees_all_devices(self, alert: Table) -> bool:
         scope = ObjectName(alert.database, alert.name)
         return self.permits(TablePrivilege.SELECT, scope) or self.permits(TablePrivilege.ALTER, scope)
+
+    def sees_source_rows(self, derivation: Derivation) -> bool:
+        """Return whether a message about a view or an alert may quote rows of its sources to the user."""
+        if self.acts_as(None):
+            return True
+        sources = (self._node.meta.state.tables.by_id(link.database, link.table_id) for link in derivation.sources)
+        return self.acts_as(derivation.owner) and all(
+            source is not None and self.permits(TablePrivilege.SELECT, ObjectName(source.database, source.name))
+            for source in sources
+        )
 
     def sees_condition(self, alert: Table) -> bool:
         """Return whether the user may read an alert's condition. One with a text or a tag can name other customers."""

@@ -6,7 +6,7 @@ may belong to another tag, whose values would select other customers' rows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName
@@ -56,7 +56,7 @@ async def _inherit(
 
 
 async def tags_of_view(
-    state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str]
+    state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str], joined: Sequence[Table] = ()
 ) -> tuple[GrantedTags, ...]:
     """Match grants with a materialized view. `copies` has its name for each tag of the source that it groups by."""
     source_tags = {tag.name for tag in source.tags}
@@ -68,10 +68,16 @@ async def tags_of_view(
         return None if is_other_tag else granted
 
     def names_of(holder: tuple[bool, str], grant: TagGrant) -> _Names | None:
-        on_source = grant
-        if not grant.scope.covers(scope_of(source)):  # a view in another database has a grant of its own
-            on_source = _same_grant(state.auth, holder, grant, source) or grant
-        names = list(map(name_in_view, tags_of(grant.condition), tags_of(on_source.condition_in(source.id))))
+        def tested_in(table: Table) -> _Names:
+            own = grant
+            if not grant.scope.covers(scope_of(table)):  # a view in another database has a grant of its own
+                own = _same_grant(state.auth, holder, grant, table) or grant
+            return tags_of(own.condition_in(table.id))
+
+        tested = tested_in(source)
+        if not grant.scope.table and any(tested_in(table) != tested for table in joined):
+            return ("",) * len(tested)  # after a rename, equal names in the join are not the same tag for this grant
+        names = list(map(name_in_view, tags_of(grant.condition), tested))
         return None if None in names else tuple(name or "" for name in names)
 
     return await _inherit(state, view, names_of, is_new=state.tables.get(*view) is None)

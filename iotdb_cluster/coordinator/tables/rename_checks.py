@@ -8,6 +8,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.coordinator.access.shared_views import REVEALED, is_shared
 from iotdb_cluster.coordinator.read.node_listings import collect_listing
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import MetaState
@@ -31,6 +32,8 @@ async def check_names(node: NodeContext, session: Session, table: Table, change:
             harms += _misdirected_links(state, table, name)
             if any(_shared_charts(state, table.database, name)):
                 harms.append(f"the link of a shared screen charts '{name}', and would read this table")
+            if await is_shared(state, structs.replace(table, name=name)):
+                harms.append(f"a grant with WHERE names '{name}', and would reveal {REVEALED}")
         case changes.RenameColumn(column=old, new_name=name) if old in table.by_name and name not in table.by_name:
             column = table.by_name[old]
             if column.category is Category.FIELD:

@@ -30,7 +30,7 @@ def view_label(access: TableAccess, view: Table) -> str:
 
 def failure_text(access: TableAccess, derivation: Derivation, failure: RefreshFailure) -> str:
     """Return the message of a failure, unless it could show source rows to a user who may not read them."""
-    if failure.may_quote_rows and not access.acts_as(derivation.owner):
+    if failure.may_quote_rows and not access.sees_source_rows(derivation):
         return "a refresh failed: the view's owner and the administrator can see the reason"
     return failure.message
 
@@ -76,7 +76,7 @@ def _mutes_json(node: NodeContext, rule: AlertRule) -> str:
 
 def _unjudged_text(access: TableAccess, alert: Table, derivation: Derivation, unjudged: UnjudgedDevices) -> str | None:
     """Return why an alert cannot judge some devices, unless that could show rows to a user who may not read them."""
-    if access.acts_as(derivation.owner):
+    if access.sees_source_rows(derivation):
         return unjudged.reason
     return "the alert's owner and the administrator can see the reason" if access.sees_all_devices(alert) else None
 

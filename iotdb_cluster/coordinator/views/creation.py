@@ -16,6 +16,7 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.warning_text import WarningText, present
+from iotdb_cluster.coordinator.access.shared_views import definition_warnings
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -23,6 +24,7 @@ from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_cutoffs, source_cutoff
 from iotdb_cluster.coordinator.tables.view_listing import view_label
+from iotdb_cluster.coordinator.views.copied_tags import with_copied_tags
 from iotdb_cluster.coordinator.views.counter_probe import impossible_reading_warnings
 from iotdb_cluster.coordinator.views.health import current_time, time_text
 from iotdb_cluster.coordinator.views.nesting import check_nesting
@@ -116,6 +118,8 @@ class RollupStatements:
                     "finish the upgrade first"
                 )
             derivation = structs.replace(derivation, joined=tuple(item.source for item in plan.joined) or UNSET)
+        if node.meta.state.features.joined_views:
+            derivation = with_copied_tags(derivation, plan, statement.table.database)
         if plan.hold is not None:
             derivation = structs.replace(derivation, max_age=plan.hold.max_age)
         old = node.meta.state.tables.get(*statement.table)
@@ -141,9 +145,13 @@ class RollupStatements:
         (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineDerivedTable(database, name, plan.columns, derivation, *options, may_add_fields=True)
         copies = {plan.source.tags[tag].name: plan.columns[index].name for tag, index in plan.tag_columns.items()}
-        inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies)
+        joined = [item.table for item in plan.joined]
+        inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies, joined)
+        earlier_views = node.meta.state.tables.derived_tables()
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
+        if is_effective:
+            warnings += await definition_warnings(node.meta.state, statement.table, earlier_views)
         if old is not None:
             warnings += present(await self._saved_queries.review_readers(old))
         elif (view := node.meta.state.tables.get(database, name)) is not None:

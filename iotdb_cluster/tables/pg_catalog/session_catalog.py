@@ -11,7 +11,7 @@ from iotdb_cluster.auth.state import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
-from iotdb_cluster.tables.grant_coverage import missing_tags
+from iotdb_cluster.tables.grant_coverage import covers
 from iotdb_cluster.tables.pg_catalog.identifiers import identifiers_in
 from iotdb_cluster.tables.pg_catalog.relations import (
     PG_CATALOG,
@@ -104,7 +104,7 @@ class SessionCatalog:
         if (relation := self.user_relations.get(scope.table)) is None or (table := relation.table) is None:
             return False
         return any(
-            table.query is not None or not missing_tags(table, grant.condition_in(table.id))
+            table.query is not None or covers(grant, table)
             for grants in self._auth.tag_grants(*holder).values()
             for grant in grants.on(privilege, scope)
             if grants.options[grant] or not to_grant

@@ -4,6 +4,8 @@
 
 Two customers run each statement in turn, on a node with its caches on. Every second round has drawn thresholds. A round
 ends with a comparison of all stored rows, and a REVOKE. The last line of output is a JSON object.
+
+A copy has only those views with joins or window functions that its devices suffice for. The others must be refused.
 """
 
 import argparse
@@ -15,7 +17,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from itertools import cycle, product
+from itertools import cycle, islice, product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,9 +27,11 @@ from tests.support.write_interfaces import PASSWORD, reserved_port
 from tests.table_sql.agree import literal
 from tests.table_sql.combined_queries import CombinedQueries
 from tests.table_sql.random_queries import COLUMNS, Queries, random_rows, same_rows
+from tests.tables.tag_grants.mixed_views import RELATIONS, definitions, harmless, random_facts, refreshes
 from tests.tables.tag_grants.ports import ALL_OR_NOTHING, WRITERS, Ports, Response, Writer
 
 ROUND_STATEMENTS = 250
+VIEWS_PER_STEP = 4
 KEYS = {"enable_mqtt_service": "true", "partition_interval": 60 * 86_400}  # the generated rows span three partitions
 WRITTEN_FROM_MS = 1_700_000_000_000  # MQTT rules refuse times near 1970
 WRITTEN_DEVICES = list(product(("north", "south", "*", "north.vu1"), ("u1", "u2", "it's")))
@@ -53,13 +57,14 @@ GRANTS: list[tuple[tuple[list[str], HasDevice], ...]] = [
         ),
     ),
 ]
+UNLIMITED = ["true"]
 LISTINGS = (
     *("SHOW TABLES DETAILS", "SHOW DATABASES", "DESC m DETAILS", "SHOW CREATE VIEW totals", "TABLE absent"),
     *("SHOW DEVICES FROM m", "SHOW DEVICES FROM n OFFSET 1 LIMIT 2", "COUNT DEVICES FROM m", "TABLE totals"),
     *(f"TABLE information_schema.{name}" for name in ("tables", "columns", "views", "queries", "statements")),
 )
 CATALOG_QUERIES = (
-    "SELECT table_name, privilege_type FROM information_schema.table_privileges WHERE table_name <> 'totals'",
+    "SELECT table_name, privilege_type FROM information_schema.table_privileges WHERE table_name !~ 'totals|saved'",
     "SELECT relname, reltuples, relpages, has_table_privilege(oid, 'SELECT') FROM pg_class WHERE relname !~ '_'",
     "SELECT datname, has_database_privilege(datname, 'CONNECT') FROM pg_database",
     "SELECT * FROM totals",
@@ -73,15 +78,26 @@ class Customer(NamedTuple):
     limited: Ports
     unlimited: Ports
     has_device: HasDevice
+    conditions: list[str]
 
 
-def database_script(name: str, tables: dict[str, list[tuple]], has_device: HasDevice) -> Iterator[str]:
+def database_script(
+    name: str,
+    tables: dict[str, list[tuple]],
+    facts: dict[str, list[tuple]],
+    has_device: HasDevice,
+    conditions: list[str],
+) -> Iterator[str]:
     yield from (f"CREATE DATABASE {name}", f"USE {name}")
     for table, rows in tables.items():
         yield f"CREATE TABLE {table} ({COLUMNS})"
         if kept := [f"({', '.join(map(literal, row))})" for row in rows if has_device(*row[1:3])]:
             yield f"INSERT INTO {table} VALUES {', '.join(kept)}"
     yield "CREATE VIEW totals AS SELECT unit, count(*) AS n, max(d) AS d FROM m GROUP BY unit"
+    for relation, statement in definitions(conditions):
+        yield statement
+        if kept := [f"({', '.join(map(literal, row))})" for *tags, row in facts.get(relation, ()) if has_device(*tags)]:
+            yield f"INSERT INTO {relation} VALUES {', '.join(kept)}"
     yield f"CREATE MQTT RULE {name} TOPIC 'rule/{name}/{{site}}/{{unit}}' INTO m WITH (time='t', time_unit='ms')"
 
 
@@ -97,28 +113,35 @@ class Round(ExitStack):
         self._time = WRITTEN_FROM_MS
         self._customers: list[Customer] = []
         tables = {"m": random_rows(rng, 400), "n": random_rows(rng, 100)}
-        node.execute(*database_script("cold_all", tables, lambda *_: True), "CREATE TABLE prices (product TAG)")
+        facts = random_facts(rng)
+        shared = database_script("cold_all", tables, facts, lambda *_: True, UNLIMITED)
+        node.execute(*shared, "CREATE TABLE prices (product TAG)")
+        self._node, self._relations = node, cycle(RELATIONS)
         for user, (conditions, has_device) in zip(("north", "south"), GRANTS[number % len(GRANTS)], strict=True):
             copy = f"cold_{user}"
             node.execute(
-                *database_script(copy, tables, has_device),
+                *database_script(copy, tables, facts, has_device, conditions),
                 *(f"CREATE USER {name} '{PASSWORD}'" for name in (user, copy)),
                 *(f"GRANT ALL ON DATABASE cold_all WHERE {condition} TO USER {user}" for condition in conditions),
                 f"GRANT SELECT, INSERT, DELETE ON DATABASE {copy} TO USER {copy}",
             )
             ports = [self.enter_context(Ports(node, mqtt_port, *each)) for each in ((user, "cold_all"), (copy, copy))]
-            self._customers.append(Customer(*ports, has_device))
+            as_user = [condition.replace("current_user", literal(user)) for condition in conditions]
+            self._customers.append(Customer(*ports, has_device, as_user))
         self._root = self.enter_context(Ports(node, mqtt_port, "root", "cold_all"))
         self._foreign = self._foreign_rows()
         assert self._foreign
 
     def run(self, count: int) -> None:
         steps = self._query, self._postgres_query, self._write, self._query, self._listing, self._query, self._change
-        for number, step in zip(range(count), cycle(steps)):
+        for number, step in zip(range(count), cycle((*steps, self._read_view))):
             if number == count // 3:
                 assert not self._root.thrift("FLUSH").error
             step()
         self._compare(Ports.thrift, "TABLE m")
+        self._refresh_views()
+        for name in RELATIONS:
+            self._compare_relation(Ports.thrift, name, "*")
         assert same_rows(self._foreign_rows(), self._foreign), "rows outside all grants have changed"
         self._check_reports()
         self._revoke()
@@ -128,11 +151,42 @@ class Round(ExitStack):
         return [row for row in rows if not any(customer.has_device(*row[1:3]) for customer in self._customers)]
 
     def _compare(self, port: Callable[..., Response], *statement: object) -> None:
-        for limited, unlimited, _ in self._customers:
-            got, expected = (_comparable(port(user, *statement)) for user in (limited, unlimited))
-            is_same = got._replace(rows=()) == expected._replace(rows=()) and same_rows(got.rows, expected.rows)
-            assert is_same, f"{port.__name__}, {unlimited.database}: {statement}\nexpected {expected}\ngot {got}"
-            self.counts[f"{port.__name__} {'error' if got.error else 'rows' if got.rows else 'no rows'}"] += 1
+        for limited, unlimited, *_ in self._customers:
+            self._check_equal(port, statement, *(port(user, *statement) for user in (limited, unlimited)))
+
+    def _check_equal(self, port: Callable[..., Response], statement: object, *responses: Response) -> None:
+        got, expected = map(_comparable, responses)
+        is_same = got._replace(rows=()) == expected._replace(rows=()) and same_rows(got.rows, expected.rows)
+        assert is_same, f"{port.__name__}: {statement}\nexpected {responses[1]}\ngot {responses[0]}"
+        self.counts[f"{port.__name__} {'error' if got.error else 'rows' if got.rows else 'no rows'}"] += 1
+
+    def _refresh_views(self) -> None:
+        self._node.execute("USE cold_all", *refreshes(UNLIMITED))
+        for customer in self._customers:
+            self._node.execute(f"USE {customer.unlimited.database}", *refreshes(customer.conditions))
+
+    def _read_view(self) -> None:
+        pick = self._rng.choice
+        table, (old, new) = pick(("terms", "sites", "units")), self._rng.sample(range(1, 10), 2)
+        copies = [each.unlimited.database for each in self._customers if harmless(each.conditions, table)]
+        self._node.execute(
+            *(f"UPDATE {database}.{table} SET price = {new} WHERE price = {old}" for database in ("cold_all", *copies))
+        )
+        self._refresh_views()
+        for name in islice(self._relations, VIEWS_PER_STEP):
+            port = pick((Ports.thrift, Ports.prepared, Ports.rest, Ports.postgres))
+            self._compare_relation(port, name, pick(("*", "*", "count(*) AS n")))
+
+    def _compare_relation(self, port: Callable[..., Response], name: str, columns: str) -> None:
+        query = f"SELECT {columns} FROM {name}"
+        for limited, unlimited, _, conditions in self._customers:
+            got = port(limited, query)
+            if covering := harmless(conditions, name):
+                self._check_equal(port, query, got, port(unlimited, f"{query} WHERE {' OR '.join(covering)}"))
+                self.counts["views with rows"] += bool(got.rows)
+            else:
+                assert "No permissions" in got.error, f"{port.__name__}, {conditions}: {query}\ngot {got}"
+                self.counts["views refused"] += 1
 
     def _query(self) -> None:
         pick = self._rng.choice
