@@ -79,6 +79,7 @@ _ENVELOPE = packing.ChecksumEnvelope(
     "a meta snapshot", b"META", 1, _SNAPSHOT_VERSION, _BACKUP_VERSION, _SECRETS_VERSION
 )
 _CHANGES_THAT_FREE_NAMES = ("DropDatabase", "DropTable", "RenameTable")
+_CHANGES_THAT_NAME_VIEWS = ("DefineRollup", "RenameTable")
 
 
 class MetaState:
@@ -659,7 +660,7 @@ class MetaState:
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
 
-                if command.change.get("type") in ("DefineDerivedTable", "RenameTable"):
+                if command.change.get("type") in _CHANGES_THAT_NAME_VIEWS:
                     end_unsupported_sharing(self.auth, self.tables)
 
                 # The catalog returns a refusal instead of raising it. The feature flags keep the state equal on nodes

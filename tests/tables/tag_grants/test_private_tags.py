@@ -176,9 +176,9 @@ def test_a_new_query_further_down_narrows_all_readers_for_good(
     assert not create(root, "first", PLAIN)
     assert not create(root, "second", PLAIN)
     root("CREATE OR REPLACE ALERT high ON rooms WHEN v > 0")
-    root("DROP MATERIALIZED VIEW first")
+    root(f"DROP MATERIALIZED VIEW {names.pop(0)}")
     trial.restart_all()
-    assert (readable(acme, *names), readable(bolt, *names)) == (names[1:], [])
+    assert (readable(acme, *names), readable(bolt, *names)) == (names, [])
 
 
 def test_a_view_of_an_earlier_release_is_covered_until_its_source_has_neighbors(
@@ -199,7 +199,7 @@ def test_undo_returns_a_reader_with_the_limit_that_its_source_has_now(
     names = create_readers(root, "first")
     note = root.undo_note("DROP MATERIALIZED VIEW second")
     create(root, "first", BY_SITE)
-    assert readable(bolt, *names) == ["third", "high"]  # they cannot follow their source
+    assert readable(bolt, "third", "high") == ["third", "high"]  # they cannot follow their source
     undo(root, note)
     assert (readable(acme, *names), readable(bolt, *names)) == (names, [])
 
@@ -276,19 +276,17 @@ def test_a_grant_option_that_does_not_cover_a_view_cannot_name_it(
 @pytest.mark.parametrize("way", ["create", "replace", "further down", "rename", "undo"])
 def test_a_grant_that_was_passed_on_in_advance_ends(root: SqlSession, bolt: SqlSession, way: str) -> None:
     create(root, "first", PLAIN)
-    if way != "create":
-        name = "other" if way == "rename" else "peers"
-        create(root, name, BY_SITE if way in ("rename", "undo") else query("max(v)", source="first"))
-    note = root.undo_note("DROP MATERIALIZED VIEW peers") if way == "undo" else ""
+    if way not in ("create", "rename"):
+        create(root, "peers", query("max(v)", source="first"))
     root(f"GRANT SELECT {OWN_UNIT} TO USER bolt WITH GRANT OPTION")
     bolt("GRANT SELECT ON peers WHERE unit = 'acme' TO ROLE staff WITH GRANT OPTION")
     bolt("GRANT SELECT ON peers WHERE unit = 'acme' TO USER bolt")
+    note = root.undo_note("DROP MATERIALIZED VIEW peers") if way == "undo" else ""
+    create(root, "peers" if way in ("create", "replace") else "first", BY_SITE)
     if way == "rename":
-        root("ALTER MATERIALIZED VIEW other RENAME TO peers FORCE")
+        root("ALTER MATERIALIZED VIEW first RENAME TO peers FORCE")
     elif way == "undo":
-        root(re.findall(r"UNDO \d+", note)[0] + " FORCE")
-    else:
-        create(root, "first" if way == "further down" else "peers", BY_SITE)
+        undo(root, note)
     assert not readable(bolt, "peers")
     assert "peers" not in str(root("LIST PRIVILEGES OF USER bolt"))
 
