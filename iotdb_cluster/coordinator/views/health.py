@@ -83,12 +83,13 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
         )
     if view.derivation is None or not (gaps := frozen_gaps(node, view)):
         return _stalled_defect(node, view, recompute) or _suspect_defect(node, view, recompute)
+    lacked = "late rows, or changes of a joined table," if view.derivation.joined else "changes"
     advice = f"restore the source's rows and run {recompute}"
     if gaps[0][0] >= view.derivation.expired.latest + view.derivation.lookback:
         advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
     return Defect(
         INCOMPLETE,
-        f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
+        f"it lacks {lacked} in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
         f"or run ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS",
     )
 

@@ -22,7 +22,7 @@ from iotdb_cluster.data.changed_devices import DeviceChange, add_change
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.facts import FactDifferences
 from iotdb_cluster.table_sql.views.joins import JoinedTable
-from iotdb_cluster.table_sql.views.scopes import EVERYTHING, LabelChoice, ViewLabels
+from iotdb_cluster.table_sql.views.scopes import EVERYTHING, NOTHING, LabelChoice, ViewLabels
 from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.layout import attribute_key
 
@@ -37,10 +37,18 @@ class _Findings(NamedTuple):
 
 
 class _Side:
-    """Translates the changes of one joined table. Call its methods on a worker."""
+    """Translates the changes of one joined table. Call its methods on a worker, after those of the `earlier` ones."""
 
-    def __init__(self, joined: JoinedTable, database_id: int, grid: tuple[int, int]) -> None:
-        self.joined = joined
+    def __init__(
+        self,
+        joined: JoinedTable,
+        database_id: int,
+        grid: tuple[int, int],
+        copy: ReferenceCopy | None,
+        earlier: Sequence[_Side],
+    ) -> None:
+        self.joined, self.copy = joined, copy
+        self._earlier = earlier
         self._labels = ViewLabels.of_devices(joined.table)
         used = dict(joined.source.columns).values()
         attributes = tuple(attribute_key(column) for column in joined.table.attributes if column.id in used)
@@ -49,8 +57,17 @@ class _Side:
             width = min(width, max(joined.lasts, width // STEPS_PER_CELL_MIN))
         self.tracked = TrackedSource((database_id,), attributes, width, origin % width, "")
 
+    def _devices(self, keys: LabelChoice) -> LabelChoice:
+        """Return the devices of the first table that some keys can match, also by way of an earlier table."""
+        devices = keys.renamed(self.joined.equal_labels)
+        for side in self._earlier:
+            if devices.is_all and side.copy and (columns := self.joined.equal_columns[side.joined.table.id]):
+                found = side.copy.keys_with(keys.renamed(columns))
+                devices = side._devices(found) if found else NOTHING
+        return devices
+
     def _change(self, times: Intervals, selectors: set[str]) -> JoinedChange:
-        return JoinedChange(times, self._labels.devices(selectors).renamed(self.joined.equal_labels))
+        return JoinedChange(times, self._devices(self._labels.devices(selectors)))
 
     def of_rows(self, claim: ViewClaim) -> _Findings:
         """Return all that the claimed writes and deletes can have changed."""
@@ -75,9 +92,7 @@ class _Side:
         for rows in _by_period(differences):
             keys = LabelChoice.of(tag_ids, [tag.take(integer_array(rows)) for tag in differences.tags])
             times = self.joined.matching_times(((int(differences.low[rows].min()), int(differences.high[rows].max())),))
-            changes.append(
-                JoinedChange(times, keys.renamed(self.joined.equal_labels), bool(differences.is_new[rows[0]]))
-            )
+            changes.append(JoinedChange(times, self._devices(keys), bool(differences.is_new[rows[0]])))
         return changes
 
 
@@ -106,14 +121,16 @@ class JoinedChanges:
         self._writer, self._reads = writer, writer.reads
         self._trackers = trackers
         self._missed = missed
-        pairs = zip(self._reads.plan.joined, writer.binding.joined, strict=True)
-        self._sides = [_Side(joined, bound.database_id, writer.windows.grid) for joined, bound in pairs]
-        self.tracked = tuple(side.tracked for side in self._sides)
         self._reads.copies = self._copies = {
             joined.table.id: ReferenceCopy(services, joined.table, joined.value_ids, self._reads.query_devices)
             for joined in self._reads.plan.joined
             if joined.table.is_reference
         }
+        self._sides: list[_Side] = []
+        for joined, bound in zip(self._reads.plan.joined, writer.binding.joined, strict=True):
+            copy = self._copies.get(joined.table.id)
+            self._sides.append(_Side(joined, bound.database_id, writer.windows.grid, copy, tuple(self._sides)))
+        self.tracked = tuple(side.tracked for side in self._sides)
         self._followed: object = None  # identifies the last claim whose changes have reached the copies
         self._is_reflected = False  # whether the view and its trackers reflect the copies
         self._is_ahead = False  # whether a copy may have been loaded with changes that are still pending
@@ -138,8 +155,8 @@ class JoinedChanges:
         stale, missed = [], []
         for index, side in enumerate(self._sides):
             found = await self._findings(side, claim.of_joined(index), has_copies, is_reflected, was_ahead)
-            stale += found.stale
-            missed += found.missed
+            stale += [change for change in found.stale if change.devices]
+            missed += [change for change in found.missed if change.devices]
         if missed:
             await self._missed.record(await unreached_times(self._node, self._reads, missed, self._missed.unfrozen()))
         self._followed = claim.ids, losses
@@ -151,8 +168,7 @@ class JoinedChanges:
         """Translate a table's changes. Unless it `has_copy`, that may lack changes which others have released."""
         has_changes = any(tracker.has_changes for tracker in claim.trackers.values())
         possible = await self._run(side.of_rows, claim) if has_changes else _Findings([], [])
-        copy = self._copies.get(side.joined.table.id)
-        if copy is None or (has_copy and copy.is_loaded and not has_changes):
+        if (copy := side.copy) is None or (has_copy and copy.is_loaded and not has_changes):
             return possible
         if not has_copy or (differences := await copy.update(claim.changes)) is None:
             await copy.load()

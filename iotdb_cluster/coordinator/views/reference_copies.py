@@ -112,6 +112,14 @@ class ReferenceCopy:
 
         return await self._run(selected)
 
+    def keys_with(self, values: LabelChoice) -> LabelChoice:
+        """Return the keys that have ever had chosen values in their string columns. Call this on a worker."""
+        if (rows := self._rows()) is None or values.is_all:
+            return EVERYTHING
+        columns = {column.id: self._column(rows, column) for column in self._columns}
+        chosen, tags = _where(rows, values.matches(columns, len(rows))), self._table.tags
+        return LabelChoice.of([tag.id for tag in tags], [self._column(chosen, tag) for tag in tags])
+
     def _column(self, rows: pa.Table, column: TableColumn) -> pa.Array:
         if column not in self._columns:
             return pa.nulls(len(rows), ARROW_TYPES[column.type])

@@ -115,7 +115,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     read = dict.fromkeys((*scan.columns.values(), *(hold.columns if hold else ())))
     source_columns = tuple((column.name, column.id) for column in read if column.name)
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
-    joined = joined_tables(workspace, bound[0], select.bins[window])
+    aliases = [table.alias_or_name.lower() for table in parse(workspace.statement).find_all(exp.Table, bfs=False)]
+    joined = joined_tables(workspace, bound[0], select.bins[window], aliases)
     separable = separable_keys(bound[0].plan, window)
     keys = {
         scan.columns.get(field.value.name): index

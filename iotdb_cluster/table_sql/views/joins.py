@@ -16,6 +16,7 @@ from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.types import STRING_TYPES
 from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Join, JoinKind, PlanNode, TableRead
 from iotdb_cluster.table_sql.plan.scans import ScanPlan, SystemRows
 from iotdb_cluster.table_sql.views.windows import RollupWindows
@@ -36,11 +37,14 @@ class JoinedTable:
 
     A range of whole windows of the view needs its rows within the `margins` before and after that range. Of a
     reference table, it needs the keys, their periods and the columns `value_ids`.
+
+    `equal_columns` is like `equal_labels` for the columns of reference tables that are joined before it, by their ids.
     """
 
     table: Table
     source: ViewSource
     equal_labels: Mapping[int, int]
+    equal_columns: Mapping[int, Mapping[int, int]]
     value_ids: frozenset[int]
     margins: tuple[int, int] = (0, 0)
     windows: RollupWindows | None = None
@@ -80,8 +84,13 @@ class JoinedReads:
         return query
 
 
-def joined_tables(workspace: Workspace, query: BoundQuery, windows: Bins) -> tuple[JoinedTable, ...]:
-    """Describe the joins of a view with these windows. Raises CallerError unless each has a safe shape."""
+def joined_tables(
+    workspace: Workspace, query: BoundQuery, windows: Bins, aliases: Sequence[str]
+) -> tuple[JoinedTable, ...]:
+    """Describe the joins of a view with these windows. Raises CallerError unless each has a safe shape.
+
+    `aliases` are the names by which the query's expressions refer to its tables.
+    """
     first, *scans = query.plan.scans()
     if len(scans) > JOINS_MAX:
         raise semantic_error(
@@ -105,16 +114,17 @@ def joined_tables(workspace: Workspace, query: BoundQuery, windows: Bins) -> tup
         if table.is_system or not table.has_storage:
             raise _refusal(table, "directly", "define a materialized view of it, and join that")
 
-        shape = _JoinShape(workspace, first, scan, joins[scan])
+        shape = _JoinShape(workspace, first, scan, joins[scan], (aliases[0], aliases[len(found) + 1]))
         labels |= {name: labels[other.name] for name, other in shape.equalities if other.name in labels}
         equal_labels = {scan.columns[name].id: labels[name] for name in scan.tags if name in labels}
+        equal_columns = {other.table.id: shape.equal_texts(other) for other in scans if other.table.is_reference}
         read = _read_columns(nodes, scan)
         columns = tuple((column.name, column.id) for name, column in scan.columns.items() if name in read)
         database, name = written[table.id]
         source = ViewSource(table.database, table.id, columns, database or "", name)
         values = _read_columns([node for node in nodes if node is not joins[scan] or not table.is_dated], scan)
         value_ids = frozenset(scan.columns[name].id for name in values)
-        found.append(shape.described(JoinedTable(table, source, equal_labels, value_ids), windows))
+        found.append(shape.described(JoinedTable(table, source, equal_labels, equal_columns, value_ids), windows))
     return tuple(found)
 
 
@@ -129,7 +139,10 @@ def _refusal(table: Table, how: str, advice: str) -> CallerError:
 class _JoinShape:
     """One join, whose right side is a scan. `equalities` equate columns of that with expressions over the left side."""
 
-    def __init__(self, workspace: Workspace, first: ScanPlan, scan: ScanPlan, node: Join | AsofJoin) -> None:
+    def __init__(
+        self, workspace: Workspace, first: ScanPlan, scan: ScanPlan, node: Join | AsofJoin, aliases: tuple[str, str]
+    ) -> None:
+        self._a, self._b = map(sql_name, aliases)
         self._bins = workspace.time_keys.bins
         self._first, self._scan, self._node = first, scan, node
         self._table = scan.table
@@ -148,12 +161,29 @@ class _JoinShape:
             if isinstance(test, Compare) and test.symbol == "=":
                 yield from ((test.left, test.right), (test.right, test.left))
 
-    def _example(self, *last: str) -> str:
-        """Return the end of a join that equates all tags, and has some further conditions."""
-        tags = [sql_name(tag.name) for tag in self._table.tags if not tag.name.startswith(UNNAMED_PREFIX)]
-        own = self._first.table.by_name
-        tests = [f"b.{tag} = a.{tag}" if tag in own else f"b.{tag} = ..." for tag in tags]
-        return f"{sql_name(self._table.name)} b ON {' AND '.join([*tests, *last]) or 'true'}"
+    def equal_texts(self, other: ScanPlan) -> dict[int, int]:
+        """Return, by the ids of some tags, the id of the string column of another scan that each one equals."""
+        texts = {name: column.id for name, column in other.columns.items() if column.type in STRING_TYPES}
+        pairs = ((name, value.name) for name, value in self.equalities if name in self._scan.tags)
+        return {self._scan.columns[name].id: texts[equal] for name, equal in pairs if equal in texts}
+
+    def _example(self, *last: str, view: str = "") -> str:
+        """Return the end of a join that equates all tags, or those that a `view` shares with the first table."""
+        own, a, b = self._first.table.by_name, self._a, self._b
+        tags = [tag.name for tag in self._table.tags if not tag.name.startswith(UNNAMED_PREFIX)]
+        sides = ((sql_name(tag), tag in own) for tag in tags if tag in own or not view)
+        tests = [f"{b}.{tag} = {f'{a}.{tag}' if is_shared else '...'}" for tag, is_shared in sides]
+        return f"{sql_name(view or self._table.name)} {b} ON {' AND '.join([*tests, *last]) or 'true'}"
+
+    def _require_windows(self, windows: Sequence[int]) -> None:
+        """Refuse to match the rows of a materialized view with other windows, most of which would find none."""
+        if (own := self._table.derivation) is not None and self._table.has_windows and own.windows != windows:
+            raise _refusal(
+                self._table,
+                "by other windows than its own",
+                f"compare its time with the same window of the first table's time, in its time zone {own.zone}. "
+                f"SHOW CREATE MATERIALIZED VIEW {self._table.sql_name} has that window",
+            )
 
     def described(self, joined: JoinedTable, windows: Bins) -> JoinedTable:
         """Return a joined table with the times that it matches. Raises CallerError unless the shape is safe."""
@@ -165,18 +195,21 @@ class _JoinShape:
         if isinstance(node, AsofJoin) or table.is_dated:
             return self._as_of(joined)
 
-        time, own_time = sql_name(self._first.table.time.name), sql_name(table.time.name)
+        view, window = f"{table.name}_hourly", f"date_bin(1h, {self._a}.{sql_name(self._first.table.time.name)})"
         advice = (
-            "aggregate it in a materialized view with only the tags and windows that you need, and write "
-            f"LEFT JOIN {self._example(f'b.{own_time} = date_bin(1h, a.{time})')}"
+            f"aggregate it in a materialized view such as {sql_name(view)}, by hour and by the tags that both tables "
+            f"have, and write LEFT JOIN {self._example(f'{self._b}.time = {window}', view=view)}"
         )
         if node.kind not in (JoinKind.INNER, JoinKind.LEFT):
             raise _refusal(table, "with this kind of join", advice)
         self._require_tags(advice)
         for other in (other for name, other in self.equalities if name == self._scan.time):
             if other == self._time:
+                if self._first.table.has_windows and self._first.table.derivation:
+                    self._require_windows(self._first.table.derivation.windows)
                 return joined
             if (bins := self._bins.get(other)) is not None and bins.source == self._time:
+                self._require_windows(RollupWindows(bins).signature())
                 margin = 0 if bins == windows else bins.longest
                 # When the clocks go back, the label of a local window can follow some of its rows.
                 margins = margin, 0 if bins.width else margin
@@ -186,7 +219,8 @@ class _JoinShape:
 
     def _as_of(self, joined: JoinedTable) -> JoinedTable:
         node, table = self._node, self._table
-        example = self._example(f"a.{sql_name(self._first.table.time.name)} >= b.{sql_name(table.time.name)}")
+        since = "..." if table.time.name.startswith(UNNAMED_PREFIX) else sql_name(table.time.name)
+        example = self._example(f"{self._a}.{sql_name(self._first.table.time.name)} >= {self._b}.{since}")
         advice = f"write ASOF LEFT JOIN {example}"
         if not table.is_dated:
             advice = f"write ASOF (TOLERANCE 10m) JOIN {example}, or keep these facts in a reference table"

@@ -76,6 +76,29 @@ def test_corrected_register_applies_to_all_times_of_its_key(sql: SqlSession, mon
     assert computed(queries) == 2
 
 
+def test_table_two_joins_away_reaches_only_the_devices_that_use_its_key(trial: Trial, sql: SqlSession, monkeypatch):
+    now = start_of_next_hour(trial)
+    insert(sql, [(now - day * DAY, meter, 10) for day in (0, 8, 20) for meter in "ab"])
+    sql("CREATE REFERENCE TABLE makers (maker TAG, rated DOUBLE)")
+    sql("INSERT INTO models (meter, maker) VALUES ('a', 'x'), ('b', 'y')")
+    sql("INSERT INTO makers VALUES ('x', 20), ('y', 40)")
+    query = LOAD.replace("kw / rated", "kw / k.rated").replace("GROUP", "JOIN makers k USING (maker) GROUP")
+    create(sql, query)
+    queries = slow_down(monkeypatch, 0)
+    sql("INSERT INTO makers VALUES ('y', 100)")
+    assert [row[2] for row in refreshed(sql, "v")] == [0.5, 0.1] * 3
+    assert computed(queries) == 3
+
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={10 * DAY}")
+    refreshed(sql, "v")
+    sql("INSERT INTO makers VALUES ('z', 1)")
+    refreshed(sql, "v")
+    assert status(sql)["state"] == "CURRENT"
+    sql("INSERT INTO makers VALUES ('x', 10)")
+    assert [row[2] for row in refreshed(sql, "v")] == [0.5, 0.1, 1, 0.1, 1, 0.1]
+    assert "changes of a joined table" in status(sql)["last_error"]
+
+
 def test_correction_of_one_device_reaches_its_neighbors(sql: SqlSession, monkeypatch: pytest.MonkeyPatch):
     rows = [(0, "a", "x", 900), (0, "b", "x", 800), (0, "c", "x", 300), (0, "d", "y", 1)]
     sql(f"INSERT INTO meters (time, meter, model, kw) VALUES {', '.join(map(repr, rows))}")
@@ -99,6 +122,7 @@ def test_refresh_waits_for_a_joined_view(sql: SqlSession):
     insert(sql, [(20 * HOUR, "a", 40)])
     assert refreshed(sql, "v") == [(0, "a", 0.1), (20 * HOUR, "a", 0.05)]
     cycle = "SELECT date_bin(1d, s.time) AS time, s.meter, avg(ratio) AS wm2 FROM sun s JOIN v USING (meter, time)"
+    refuses(sql, f"CREATE MATERIALIZED VIEW w AS {cycle.replace('sun', 'mean')} GROUP BY 1, 2", "other windows")
     refuses(sql, f"CREATE OR REPLACE MATERIALIZED VIEW mean AS {cycle} GROUP BY 1, 2", "computed from itself")
 
 
@@ -278,7 +302,7 @@ def test_wider_type_of_a_joined_field_widens_the_view(sql: SqlSession):
 
 
 REFUSED_JOINS = {
-    "JOIN sun s ON s.meter = m.meter": "unless its time equals.*b.meter = a.meter AND b.time = date_bin",
+    "JOIN sun s ON s.meter = m.meter": "unless its time.*sun_hourly s ON s.meter = m.meter AND s.time = date_bin",
     "JOIN sun s ON s.meter = m.meter AND s.time = m.time - 1h": "unless its time equals",
     "JOIN sun s ON s.meter = m.meter AND (s.time = m.time OR kw > 1)": "unless its time equals",
     "JOIN sun s ON s.meter = m.meter AND date_bin(1h, s.time) = date_bin(1h, m.time)": "unless its time equals",
@@ -289,7 +313,7 @@ REFUSED_JOINS = {
     "ASOF JOIN sun s ON s.meter = m.meter AND m.time >= s.time": "without a TOLERANCE",
     "ASOF (TOLERANCE 1h) JOIN sun s ON s.meter = m.meter AND m.time <= s.time": "its last row",
     "ASOF (TOLERANCE 1h) JOIN sun s ON s.meter = m.meter AND m.time - 1d >= s.time": "its last row",
-    "JOIN terms t ON t.meter = m.meter": "plain join.*ASOF LEFT JOIN terms b ON b.meter = a.meter AND a.time >=",
+    "JOIN terms t ON t.meter = m.meter": "plain join.*ASOF LEFT JOIN terms t ON t.meter = m.meter AND m.time >=",
     "ASOF JOIN terms t ON m.time >= t.since": "equality on its tag 'meter'",
     "ASOF JOIN terms t ON t.meter = m.meter AND t.owner = m.note AND m.time >= t.since": "by a field",
     "RIGHT JOIN models r ON r.meter = m.meter": "kind of join",
@@ -297,12 +321,16 @@ REFUSED_JOINS = {
     "JOIN (SELECT * FROM models) r ON r.meter = m.meter": "subquery",
     "JOIN (models r JOIN sun s ON r.meter = s.meter) ON r.meter = m.meter": "nested|subquery",
     "JOIN information_schema.tables i ON true": "directly",
+    "JOIN daily d ON d.meter = m.meter AND d.time = date_bin(1h, m.time)": "other windows than its own",
+    "JOIN daily d ON d.meter = m.meter AND d.time = date_trunc('day', m.time)": "time zone Europe/Rome",
     "JOIN saved r ON r.meter = m.meter": "is a query",
 }
 
 
 def test_other_shapes_are_refused_with_one_that_works(sql: SqlSession):
     sql("CREATE VIEW saved AS SELECT * FROM models")
+    days = "SELECT date_trunc('day', time), meter, max(wm2) AS wm2 FROM sun GROUP BY 1, 2"
+    sql(f"CREATE MATERIALIZED VIEW daily WITH (time_zone='Europe/Rome') AS {days}")
     create_view = "CREATE MATERIALIZED VIEW v AS SELECT date_bin(1h, m.time) AS time"
     for join, reason in REFUSED_JOINS.items():
         refuses(sql, f"{create_view}, count(*) AS n FROM meters m {join} GROUP BY 1", reason)
