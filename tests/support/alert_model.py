@@ -60,7 +60,8 @@ class ModelAttribute:
             near = [time + 1 for time in (*stored, *carried) if time <= now_ms + AHEAD_MS]
             present = max([now_ms, *near, *self.entries])
             self.entries = self.entries or {0: carried[min(carried)] if self.value is None else self.value}
-            wanted = {time: self.at(time) for time in stored} | dict(carried)
+            kept = {time: self.at(time) for time in stored}
+            wanted = kept | dict(carried) if self.value is None else dict(carried) | kept
             for time, value in sorted((wanted | {present: last}).items()):
                 if time <= present and self.at(time) != value:
                     self.entries[time] = value

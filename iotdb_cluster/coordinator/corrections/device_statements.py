@@ -247,7 +247,7 @@ class DeviceStatements:
         assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
         change = RowCorrection(table, assignments, statement.where)
         if category is Category.FIELD:
-            return await self._correct(call, change, context, undo)
+            return await self._with_history(call, table, statement.where, self._correct(call, change, context, undo))
         table = await self._corrections.restrict(call, change, context)
         count, is_dated = 0, False
         values: AttributeValues = {}
@@ -323,8 +323,18 @@ class DeviceStatements:
                 text = f"{error.message} ('{table.full_name}' is {kind}; its source accepts any condition)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
         else:
-            return await self._delete_ranges(call, deletable, statement.where, ranges, context, undo)
-        return await self._correct(call, RowCorrection(table, (), statement.where), context, undo)
+            deleting = self._delete_ranges(call, deletable, statement.where, ranges, context, undo)
+            return await self._with_history(call, table, statement.where, deleting)
+        correcting = self._correct(call, RowCorrection(table, (), statement.where), context, undo)
+        return await self._with_history(call, table, statement.where, correcting)
+
+    async def _with_history[T](self, call: StatementCall, table: Table, where: str | None, change: Awaitable[T]) -> T:
+        """Change rows. If they are entries of a history, the attributes must still apply from now on."""
+        result = await change
+        if table.history_source is not None:
+            async for devices in self._list_devices(call, table, where, latest=True):
+                await self._histories.after_edit(table, devices.selection.devices)
+        return result
 
     async def _delete_ranges(
         self,

@@ -41,7 +41,7 @@ from iotdb_cluster.tables.histories.entries import (
 )
 from iotdb_cluster.tables.histories.expiry import RANGES_MAX
 from iotdb_cluster.tables.histories.marks import UNCHECKED, checked_mark
-from iotdb_cluster.tables.histories.reads import edge_times, following_rows, read_history
+from iotdb_cluster.tables.histories.reads import edge_times, following_rows, read_history, stored_among
 from iotdb_cluster.tables.histories.timelines import NO_ENTRIES, NO_VALUE, Timeline
 from iotdb_cluster.tables.layout import history_mark_key, moved_paths
 from iotdb_cluster.tables.rows import stored_shape
@@ -93,6 +93,7 @@ class Dating:
         self._horizon = from_ms(now_ms + AHEAD_MS, node.settings.timestamp_precision)
         self._visible_from = max(INT64_MIN, node.valid_from(now_ms, table.ttl_ms))
         self._states: dict[int, tuple[StoredState, Timeline]] = {}  # with the stored rows that follow the written ones
+        self._rewritten: dict[int, Timeline] = {}  # the written rows that were stored before, and keep their values
         self._existing = NO_ENTRIES  # the history's rows that were read
         self._early: dict[int, NewEntries] = {}  # those that were written before the rows
         self._written: Callable[[BoolArray | None], Written] = lambda _: {}
@@ -160,7 +161,7 @@ class Dating:
         corrections, needed, early_rows = {}, self._existing, NO_ENTRIES
         for number, written in self._written(stored).items():
             (state, following), early = self._states[number], self._early[number]
-            origins, changes = state.new_entries(written, following)
+            origins, changes = state.new_entries(self._without_rewritten(number, written), following)
             known = state.history | early.origins
             origins = origins[~known.has_times_of(origins)]
             mistaken = early.changes[~changes.has_times_of(early.changes)]
@@ -210,7 +211,15 @@ class Dating:
             presents = presents_of(timeline, own.rows, last_times, self._now, self._horizon)
             state = StoredState(timeline, self._values(str(number)), presents, self._visible_from)
             rows, shortest = state.differing_rows(own), self._horizon - self._now
+            # A query or an export gives each stored row the latest value, which says nothing about its time.
+            rewritten = rows[is_set(state.current)[rows.devices]]
+            self._rewritten[number] = yield from stored_among(reader, devices, rewritten, self._horizon, shortest)
+            own = written[number] = self._without_rewritten(number, own)
+            rows = state.differing_rows(own)
             self._states[number] = state, (yield from following_rows(reader, devices, rows, self._horizon, shortest))
+
+    def _without_rewritten(self, number: int, written: WrittenValues) -> WrittenValues:
+        return written._replace(rows=written.rows[~self._rewritten[number].has_times_of(written.rows)])
 
     def _plan(self, written: Written, defers: bool) -> tuple[AttributeValues, dict[int, NewEntries]]:
         """Return the marks that change, and the entries to write before the rows."""

@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.histories.carried import CarriedAttributes, LastValues
 from iotdb_cluster.tables.histories.marks import unchanged_since
-from iotdb_cluster.tables.layout import attribute_key, history_mark_key
+from iotdb_cluster.tables.layout import attribute_key, history_mark_key, moved_paths
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.histories.dating import Dating
@@ -144,6 +144,25 @@ class HistoryWriter:
             _, stored = await self._stored(table, devices, deadline)
             values = {key: {name: stored[name].get(key) for name in devices if name in changed[key]} for key in keys}
             await (await self._dating(table, devices, stored, None)).before_values(values, deadline)
+
+    async def after_edit(self, history: Table, edited: Iterable[str]) -> None:
+        """Let the attributes apply from now on, after a user has changed the rows of some devices of a history."""
+        link = history.history_source
+        if link is None or (table := self._node.meta.state.tables.by_id(history.database, link.table_id)) is None:
+            return
+        keys = list(map(attribute_key, history.fields))
+        for paths in batched(edited, DEVICES_PER_STEP, strict=False):
+            devices, deadline = (
+                moved_paths(paths, history.storage_path, table.storage_path),
+                self._node.write_deadline(),
+            )
+            _, stored = await self._stored(table, devices, deadline)
+            # Entries may be loaded before their devices, which then have no attribute that could end them.
+            values: AttributeValues = {
+                key: {name: stored[name][key] for name in devices if key in stored[name]} for key in keys
+            }
+            if any(values.values()):
+                await (await self._dating(table, devices, stored, None)).before_values(values, deadline)
 
     async def _stored(self, table: Table, devices: Iterable[str], deadline: Deadline) -> tuple[str, StoredAttributes]:
         """Return the attributes of some devices, after the version of the schema or "" if that has changed."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -86,6 +86,8 @@ class Histories(Protocol):
     ) -> DatedWrite: ...
 
     async def confirm(self, table: Table, changed: Mapping[str, Collection[str]]) -> None: ...
+
+    async def after_edit(self, history: Table, edited: Iterable[str]) -> None: ...
 
 
 class AttributeWriter:

@@ -13,7 +13,7 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.blocks import Shape, span_of
+from iotdb_cluster.common.blocks import Shape, device_numbers, span_of
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
@@ -301,6 +301,8 @@ class TableWriter:
 
         if not plan.attributes:
             await write_rows()
+            if plan.table.history_source is not None:
+                await self._histories.after_edit(plan.table, device_numbers(tablet)[0])
         else:
             carried = await run_by_cost(workers, cost, plan.carried, rows, tablet)
             if (error := await self.write_with_attributes(plan.table, carried, write_rows, deadline)) is not None:

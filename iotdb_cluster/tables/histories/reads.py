@@ -147,3 +147,12 @@ def following_rows(
             found = rows.latest(numbers[to_int64(batch[1])], times - 1)
             np.minimum.at(following, found[found >= 0], times[found >= 0])
     return Timeline(rows.devices, following, rows.values)[following <= horizon]
+
+
+def stored_among(
+    reader: TableReader, devices: DeviceList, rows: Timeline, horizon: int, shortest: int
+) -> Steps[Timeline]:
+    """Return those of some `rows` at whose device and time a row is already stored."""
+    just_before = Timeline(rows.devices, np.maximum(rows.times, INT64_MIN + 1) - 1, rows.values)
+    following = yield from following_rows(reader, devices, just_before, horizon, shortest)
+    return rows[following.has_times_of(rows)]

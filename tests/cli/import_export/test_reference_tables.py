@@ -64,6 +64,14 @@ def test_rows_of_words_are_not_taken_for_headers(db: ImportDatabase, count: int)
     assert rows(db) == owners
 
 
+def test_a_file_without_the_stored_key_is_refused(db: ImportDatabase) -> None:
+    db.load_table(write_lines("f.csv", "turbine,rated", "T1,2000", "T2,3000"), *BY_TURBINE)
+    other = write_lines("g.csv", "Anlage;rated", "T6;2500")
+    assert "--rename COLUMN=turbine" in db.load_table(other, code=1)
+    db.load_table(other, "--rename", "Anlage=turbine")
+    assert rows(db) == [("T1", 2000.0), ("T2", 3000.0), ("T6", 2500.0)]
+
+
 def test_a_list_can_have_only_keys(db: ImportDatabase) -> None:
     db.load_table(write_lines("f.csv", "turbine", "North 1", "North 2"), *BY_TURBINE)
     assert rows(db) == [("North 1",), ("North 2",)]

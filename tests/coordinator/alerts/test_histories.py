@@ -346,3 +346,39 @@ def test_a_center_keeps_its_own_history() -> None:
         pair.center("REFRESH ALERT central")
         assert pair.center("SELECT time FROM central") == [(1,)]
         assert pair.center("SELECT top FROM meters_history ORDER BY time") == [("1",), ("9",)]
+
+
+def test_rows_that_are_written_again_with_the_latest_limit_keep_their_own(rooms: Rooms) -> None:
+    rooms.sql("UPDATE rooms SET max_temp = '8'")
+    entries = rooms.entries()
+    rooms.sql("INSERT INTO rooms SELECT * FROM rooms")
+    assert (rooms.starts(), rooms.entries()) == ([6], entries)
+    rooms.send((5, "8", 4), (6, "8", 5), (6.5, "8", 4), (7, "8", -20))  # only the first and the third are new
+    assert rooms.starts() == [6]
+    assert rooms.entries()[1:5] == [(5, "8"), (6, "-15"), (6.5, "8"), (7, "-15")]
+
+
+def test_a_backdated_limit_ends_at_the_present(rooms: Rooms) -> None:
+    rooms.sql("INSERT INTO rooms_history VALUES (now() - 1h, 'north', 'a', '70'), (0, 'north', 'unborn', '70')")
+    rooms.simulation.run_until(SECOND)
+    rooms.write("a", (MINUTE, 9), (0, 9))
+    assert rooms.starts() == [6, NOW]
+    assert rooms.sql("SELECT count(*) FROM warm WHERE time > now() - 30s") == [(1,)]
+    assert rooms.sql("SELECT max_temp FROM rooms_history WHERE unit = 'unborn'") == [("70",)]
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "UPDATE rooms_history SET max_temp = '70' WHERE time > 0",
+        "DELETE FROM rooms_history WHERE max_temp = '-30'",
+        "DELETE FROM rooms_history WHERE time > 0",
+    ],
+)
+def test_a_corrected_history_leaves_the_present_to_the_attribute(rooms: Rooms, edit: str) -> None:
+    rooms.sql("UPDATE rooms SET max_temp = '-30'")
+    rooms.simulation.run_until(SECOND)
+    rooms.sql(edit)
+    rooms.simulation.run_until(SECOND)
+    rooms.write("a", (0, -20))
+    assert rooms.starts() == [6, NOW]

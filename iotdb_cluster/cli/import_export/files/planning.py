@@ -91,7 +91,7 @@ from iotdb_cluster.cli.import_export.files.time_tags import (
     tag_texts,
     with_tag_texts,
 )
-from iotdb_cluster.cli.import_export.files.undated import check_key, with_hidden_time
+from iotdb_cluster.cli.import_export.files.undated import check_key, check_stored_key, with_hidden_time
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
@@ -142,6 +142,8 @@ def plan_file(
         is_kept = planner.table.is_csv and source.size > KEPT_FILE_BYTES_MIN
         planner = replace(planner, part_file=part_file if is_kept else None)
         first_plan = planner.plan(source, progress)
+        if options.reference and existing and (target := first_plan.target_table) is not None:
+            check_stored_key(existing, {*target.tags, *target.name_tags}, table.layout)
         texts = planner.time_tag_texts(first_plan, stored_tags) | planner.number_tag_texts(first_plan, stored_tags)
         if not texts:
             return first_plan

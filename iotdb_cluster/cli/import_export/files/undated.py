@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -15,7 +15,7 @@ from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.records import PartCells
 from iotdb_cluster.cli.import_export.files.values import blank_rows
-from iotdb_cluster.tables.catalog import HIDDEN_TIME, Category
+from iotdb_cluster.tables.catalog import HIDDEN_TIME, Category, TableColumn
 
 _ZERO = "1970-01-01T00:00:00Z"
 
@@ -53,6 +53,16 @@ def check_key(layout: FileLayout, options: Options) -> None:
         raise DataFileError(
             f"a reference table has one row for each key: use --tag NAME for each column of the key, among "
             f"{', '.join(filter(None, layout.names))}. If the rows apply from a date, also use --time NAME"
+        )
+
+
+def check_stored_key(columns: Mapping[str, TableColumn], given_tags: Collection[str], layout: FileLayout) -> None:
+    """Raise `DataFileError` if a file has no column of the key of an existing reference table."""
+    key = [name for name, column in columns.items() if column.category is Category.TAG]
+    if key and not any(name.lower() in key for name in given_tags):
+        names = ", ".join(name for name in layout.names if name and name != HIDDEN_TIME)
+        raise DataFileError(
+            f"the key of the table is {', '.join(key)}, but the columns are {names}: use --rename COLUMN={key[0]}"
         )
 
 
