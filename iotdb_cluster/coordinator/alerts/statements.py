@@ -78,6 +78,8 @@ class AlertStatements:
         if source.query is not None or source.is_system:
             text = f"'{source.full_name}' stores no rows, so an alert cannot follow its changes"
             raise semantic_error(f"{text}: create the alert on a table or on a materialized view")
+        if source.is_undated:
+            raise semantic_error(f"'{source.full_name}' has no times: create the alert on a view that joins it")
         await self._services.load("refresher")
         from iotdb_cluster.alerts.plan import plan_alert
 

@@ -87,8 +87,8 @@ def test_a_numeric_key_can_be_cast_and_has_one_spelling(db: ImportDatabase) -> N
 @pytest.mark.parametrize(
     "lines",
     [
-        ("wind,kw", "-,-", "3,25.5", "3.5,60", "10,1800"),
-        ('"wind","kw"', '"3","25.5"', '"3.5","60"', '"10","1800"'),
+        ("wind,kw", "-,-", "3.0,25.5", "3.5,60", "10.0,1800"),
+        ('"wind","kw"', '"3.0","25.5"', '"3.5","60"', '"10.0","1800"'),
     ],
     ids=["dashes for units", "all in quotes"],
 )

@@ -34,6 +34,8 @@ def test_a_reference_table_inherits_no_ttl(sql: SqlSession) -> None:
         ("CREATE REFERENCE TABLE other (a TAG, b ATTRIBUTE)", "make 'b' a STRING field"),
         ("ALTER TABLE turbines ADD COLUMN b ATTRIBUTE", "make 'b' a STRING field"),
         ("INSERT INTO turbines (time, turbine) VALUES (5, 'T1')", "does not exist"),
+        ("CREATE ALERT big ON turbines WHEN rated > 0", "has no times"),
+        ("SELECT * FROM HOLD(DATA => turbines)", "has no times"),
         ("CREATE REFERENCE TABLE other ()", "needs a column"),
         ("ALTER TABLE terms ADD COLUMN until TIME", "only one TIME column"),
         ("ALTER TABLE turbines ADD COLUMN model TIME", "already exists"),

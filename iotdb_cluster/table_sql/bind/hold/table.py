@@ -52,6 +52,8 @@ def hold_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.Ex
 
     workspace = compiler.workspace
     scan = source.node.scan
+    if scan.table.is_undated:
+        raise semantic_error(f"'{scan.table.full_name}' has no times, so it needs no HOLD: JOIN it by its tags")
     compiler = replace(compiler, scope=ColumnScope(source.fields), clause="HOLD", subquery=None)
     bins = _windows(compiler, arguments, scan)
     form = scan.form = HeldSpans(bins, _max_age(compiler, arguments.get("max_age")), workspace.calendar.per_second)
