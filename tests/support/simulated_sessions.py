@@ -75,6 +75,12 @@ class SqlSession:
         done = self._complete(text)
         return () if done is None else done.warnings
 
+    def query_warnings(self, text: str) -> tuple[str, ...]:
+        options = {"fetch_rows": 100, "timeout_ms": 0, "query_id": self.service.next_query_id()}
+        result = self._trial.run(self.service.handler.execute(self.session, text, "any", **options))
+        self._trial.run(result.close())
+        return result.header.warnings
+
     def undo_note(self, text: str) -> str:
         """Execute a destructive statement, and return what its response says about undoing it."""
         done = self._complete(text)

@@ -122,7 +122,7 @@ class SourceChangeGuard:
         catalog, warning = self._node.meta.state.tables, None
         views = [view for view in catalog.derived_tables() if table.id in view.source_ids]
         ttl_ms = catalog.ttl_for(table, change.ttl_ms) if isinstance(change, changes.SetTableTtl) else None
-        if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
+        if ttl_ms is not None and not table.is_reference and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
             if table.derivation is not None and not table.alert:
                 check_own_ttl(table.derivation, ttl_ms, self._precision)
             return await self._before_shorter_ttls(call, [(view, table.id, [ttl_ms]) for view in views])

@@ -45,16 +45,10 @@ def partly_expired_hour(trial: Trial, sql: SqlSession) -> int:
 
 
 def test_a_query_that_reads_a_gap_is_told_so(trial: Trial, sql: SqlSession) -> None:
-    def warnings_of(query: str) -> tuple[str, ...]:
-        options = {"fetch_rows": 100, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
-        result = trial.run(sql.service.handler.execute(sql.session, query, "any", **options))
-        trial.run(result.close())
-        return result.header.warnings
-
     start = partly_expired_hour(trial, sql)
     sql("CREATE VIEW saved AS SELECT * FROM hourly")
     sql("CREATE MATERIALIZED VIEW daily AS SELECT date_bin(1d, time), sum(kw) AS kw FROM hourly GROUP BY 1")
-    assert not warnings_of("SELECT * FROM hourly")
+    assert not sql.query_warnings("SELECT * FROM hourly")
     insert(sql, [(start + HOUR - 1, "a", 10)])
     sql("REFRESH MATERIALIZED VIEW daily")
     day = start - start % DAY
@@ -69,10 +63,10 @@ def test_a_query_that_reads_a_gap_is_told_so(trial: Trial, sql: SqlSession) -> N
         ("meters", False),
     ):
         for items in "*", "count(*)", "median(kw)":
-            warnings = warnings_of(f"SELECT {items} FROM {rows}")
+            warnings = sql.query_warnings(f"SELECT {items} FROM {rows}")
             assert ["plant.hourly" in warning for warning in warnings] == [True] * is_affected, rows
     sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")
-    assert not warnings_of("SELECT * FROM daily")
+    assert not sql.query_warnings("SELECT * FROM daily")
 
 
 def test_a_late_row_in_a_frozen_window_is_a_gap_until_the_window_is_computed(trial: Trial, sql: SqlSession) -> None:

@@ -279,8 +279,10 @@ def test_joined_table_is_bound_by_id_and_a_drop_stops_the_view(sql: SqlSession):
     for number, drop in enumerate(["ALTER TABLE register DROP COLUMN nominal", "DROP TABLE register"], 1):
         sql(drop)
         refuses(sql, "REFRESH MATERIALIZED VIEW v", "the table that it joins as 'models' was dropped.*run UNDO")
+        assert "has stopped" in "".join(sql.query_warnings("SELECT * FROM v"))
         sql(f"UNDO {number}")
         assert refreshed(sql, "v") == [(0, "a", 0.25)]
+        assert not sql.query_warnings("SELECT * FROM v")
 
 
 @pytest.mark.parametrize(
