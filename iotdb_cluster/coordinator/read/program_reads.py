@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
+from contextlib import ExitStack
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
@@ -18,7 +20,13 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query.aggregation.device_states import merge_responses
+from iotdb_cluster.query.devices.pages import merge_scans
+from iotdb_cluster.query.devices.subsets import DeviceSubset
 from iotdb_cluster.query.programs import NotAProgram, Program, ProgramRows
+from iotdb_cluster.query.requests import Aggregate, Latest, ReadPages
+from iotdb_cluster.query.shard_reads import pushdown
+from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible
 from iotdb_cluster.storage import ScanCounters, ShardRead, ShardReader, end_rows, scan_devices, scan_shards
 from iotdb_cluster.storage.read.flat import DeviceRead, read_flat
@@ -65,17 +73,12 @@ class ProgramReads:
         return program.finish(rows)
 
     def _read(self, schema: SchemaVersion, program: Program, end: int) -> ProgramRows:
-        node, devices = self._node, program.devices
+        devices = program.devices
         rows_max = CELLS_MAX // (1 + len(program.series))
         if abs(end) * len(devices) > rows_max:
             raise Abandoned
-        directory = ShardDirectory.of(schema.database, node.meta.state.slot_map, schema.state)
-        directory = directory.between(program.low, program.high, node.partition_interval)
-        for count in (NEAREST_PARTITIONS, PARTITIONS_MAX) if end else (PARTITIONS_MAX,):
-            is_whole = len(directory.partitions) <= count
-            if not (is_whole or end):
-                break
-            routes = self._routes(schema, directory if is_whole else directory.split(count, oldest=end > 0)[0], devices)
+        for directory, is_whole in self._directories(schema, program.low, program.high, end):
+            routes = self._routes(schema, directory, devices)
             if program.low > program.high or not devices:
                 routes = []
             if len(devices) == 1:
@@ -87,6 +90,42 @@ class ProgramReads:
             if is_whole or _fewest_rows(rows, len(devices)) >= abs(end):
                 return rows
         raise Abandoned
+
+    def execute(self, schema: SchemaVersion, request: Aggregate | Latest | ReadPages) -> object:
+        """Return what the data groups would respond to a request. Also raises RoundNeeded."""
+        parts, counters = request.parts, ScanCounters()
+        outputs = sum([len(part.devices) * len(part.outputs) for part in parts])
+        if isinstance(request, Aggregate) and outputs * len(request.starts) > CELLS_MAX:
+            raise Abandoned
+        if isinstance(request, ReadPages):
+            request = structs.replace(request, bytes_max=min(request.bytes_max, BYTES_MAX))
+        end = (1 if request.earliest else -1) if isinstance(request, Latest) else 0
+        for directory, is_whole in self._directories(schema, *request.span, end):
+            responses = []
+            for members, shards in self._routes(schema, directory, [name for part in parts for name in part.devices]):
+                subset = DeviceSubset.of(parts, list(range(len(parts))), members)
+                with ExitStack() as pins:
+                    own = structs.replace(request, parts=subset.parts)
+                    responses.append((subset, pushdown.execute(self._pin(schema, shards, pins), own, counters)))
+            self.rows_read += counters.rows_read
+            if isinstance(request, ReadPages):
+                return merge_scans(request, [subset.restore_pages(parts, pages) for subset, pages in responses])
+            states = merge_responses([response for _, response in responses])
+            if is_whole or sum(map(len, states.values())) == outputs:
+                return states
+        raise Abandoned
+
+    def _directories(
+        self, schema: SchemaVersion, low: int, high: int, end: int
+    ) -> Iterator[tuple[ShardDirectory, bool]]:
+        """Yield the partitions to try, and whether they are all. Those at one `end` may be enough, unless it is 0."""
+        directory = ShardDirectory.of(schema.database, self._node.meta.state.slot_map, schema.state)
+        directory = directory.between(low, high, self._node.partition_interval)
+        for count in (NEAREST_PARTITIONS, PARTITIONS_MAX) if end else (PARTITIONS_MAX,):
+            if len(directory.partitions) <= count:
+                yield directory, True
+            elif end:
+                yield directory.split(count, oldest=end > 0)[0], False
 
     def _routes(
         self, schema: SchemaVersion, directory: ShardDirectory, devices: Sequence[str]
@@ -115,6 +154,13 @@ class ProgramReads:
             if not refusal.shard_closed:
                 raise
             return None
+
+    def _pin(self, schema: SchemaVersion, shards: _Shards, pins: ExitStack) -> list[ReadableShard]:
+        return [
+            ReadableShard.of_shard(pins.enter_context(reader), key, self._node.partition_interval)
+            for key, location in shards
+            if (reader := self._open(schema, key, location)) is not None
+        ]
 
     def _read_one(
         self, schema: SchemaVersion, shards: _Shards, program: Program, end: int, rows_max: int
@@ -145,12 +191,9 @@ class ProgramReads:
     ) -> ProgramRows:
         width, pieces, owners = len(program.series), list[RowSet](), [np.zeros(0, np.int64)]
         for members, shards in routes:
-            readers: list[ShardReader] = []
-            try:
-                for shard in shards:
-                    readers += filter(None, [self._open(schema, *shard)])
+            with ExitStack() as pins:
                 read = ShardRead(
-                    readers,
+                    readers_within(self._pin(schema, shards, pins), program.low, program.high),
                     program.devices if members is None else [program.devices[index] for index in members.tolist()],
                     program.series if program.marker is None else [*program.series, program.marker],
                     program.low,
@@ -167,9 +210,6 @@ class ProgramReads:
                     positions = rows.devices.astype(np.int64) if members is None else members[rows.devices]
                     owners.append(positions.repeat(rows.starts[1:] - rows.starts[:-1]))
                     pieces.append(RowSet(rows.times, [*rows.columns[:width]]))
-            finally:
-                for reader in readers:
-                    reader.close()
         if len(pieces) <= 1:
             return _output(owners[-1], pieces[0] if pieces else None, program)
         merged, merged_owners = merge_rows(pieces, range(len(pieces)), np.concatenate(owners))

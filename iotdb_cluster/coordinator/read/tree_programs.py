@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -23,15 +23,26 @@ from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, statement_shape
 from iotdb_cluster.coordinator.schema.catalog import database_ref
-from iotdb_cluster.query import PlanHeader, QueryContext
-from iotdb_cluster.query.metadata.schema_reads import FindSeries
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.query import PlanHeader, QueryContext, drive
+from iotdb_cluster.query.devices.sets import DatabaseSets, selection_of
+from iotdb_cluster.query.metadata.schema_reads import FindSeries, FindSets
 from iotdb_cluster.query.operators.flat import PLACEHOLDER
+from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.planner.choice import dialect_for
-from iotdb_cluster.query.planner.programs import DeviceQuery, TreeProgram, device_query, is_reusable, may_flatten
-from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program
-from iotdb_cluster.query.requests import MatchSeries, SeriesInfo
+from iotdb_cluster.query.planner.programs import (
+    DeviceQuery,
+    TreeProgram,
+    device_query,
+    is_reusable,
+    may_flatten,
+    needs_no_cursor,
+)
+from iotdb_cluster.query.programs import DEVICES_MAX, SERIES_MAX, NotAProgram, Program
+from iotdb_cluster.query.requests import Aggregate, Latest, MatchSeries, MatchSets, ReadPages, Request, SeriesInfo
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
+from iotdb_cluster.schema import NO_FILTER
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.names import display_path
 
@@ -57,10 +68,63 @@ class TreePrograms:
         self, text: str, query: Query, context: QueryContext, rows_max: int, indexes: ReadIndexes, rows_read: RowsRead
     ) -> BufferedResult | None:
         """Return the whole result of a query, or None if it needs the distributed path."""
-        if not may_flatten(query):
-            return None
-        shape = context.user, statement_shape(text, is_table_sql=False)
-        return await self._runner.run(partial(self._run, query, context), shape, rows_max, indexes, rows_read)
+        shape, result = (context.user, statement_shape(text, is_table_sql=False)), None
+        if may_flatten(query) and not ("*" in query.from_[0] and needs_no_cursor(query)):
+            result = await self._runner.run(partial(self._run, query, context), shape, rows_max, indexes, rows_read)
+        if result is None and needs_no_cursor(query):
+            run = partial(self._run_unflattened, query, context, rows_max)
+            result = await self._runner.run(run, (shape, "unflattened"), rows_max, indexes, rows_read)
+        return result
+
+    def _run_unflattened(
+        self, query: Query, context: QueryContext, rows_max: int, reads: ProgramReads
+    ) -> tuple[ResultHeader, RowBatch]:
+        """Run a query's operators, and serve their requests at once. Its series must be in one database."""
+        schemas: list[SchemaVersion] = []
+
+        def respond(request: Request) -> object:
+            match request:
+                case MatchSeries() | MatchSets():
+                    schemas.append(self._schema_of(request.patterns, schemas, reads))
+                    return self._match_many(request, context, schemas[0])
+                case Aggregate() | Latest() | ReadPages():
+                    return reads.execute(schemas[0], request)
+            raise NotAProgram
+
+        try:
+            plan = drive(prepare_query(query, context), respond)
+            rows = drive(plan.fetch(rows_max + 1), respond)
+        except NotAProgram:
+            raise Abandoned from None  # it was planned in vain, so its shape is tried less often
+        if not plan.ended or not schemas:
+            raise Abandoned
+        reads.require_current({META_GROUP, schemas[0].location.group})  # it may have read no points
+        return result_header(plan.header), rows
+
+    def _match_many(self, request: MatchSeries | MatchSets, context: QueryContext, schema: SchemaVersion) -> object:
+        """Match patterns for a user who may read everything below them."""
+        node, state, database = self._node, self._node.meta.state, schema.database
+        if (readable := state.auth.readable(context.user, schema=False)) is not None:
+            subtrees = tuple([grant[:-2] for grant in readable if grant.endswith(".**")])
+            if not all(pattern.startswith(subtrees) for pattern in request.patterns):
+                raise NotAProgram
+        oldest = node.valid_from_by_device(context.now_ms, database)
+        if isinstance(request, MatchSeries):
+            return [each[: request.limit] for each in self._match(schema, request.patterns, request.exact, oldest)]
+        read = FindSets(request.groups, NO_FILTER, node.settings.float_precision)
+        if not read.is_quick(schema.tree, "") or len((sets := read.run(schema.tree, "")).devices) > DEVICES_MAX:
+            raise NotAProgram
+        rules = [path for path, _ in state.ttl_rules]
+        return selection_of([DatabaseSets(database.path, database.id, sets, oldest, rules)])
+
+    def _schema_of(
+        self, patterns: Sequence[str], earlier: Sequence[SchemaVersion], reads: ProgramReads
+    ) -> SchemaVersion:
+        """Return the schema of the only database that patterns can match, if they are the first of their query."""
+        database = self._node.meta.state.live_database_of(patterns[0])
+        if database is None or earlier or not all(each.startswith(f"{database.path}.") for each in patterns):
+            raise NotAProgram
+        return reads.schema(database_ref(database))
 
     def _run(self, query: Query, context: QueryContext, reads: ProgramReads) -> tuple[ResultHeader, RowBatch]:
         parts = device_query(query)
@@ -77,14 +141,7 @@ class TreePrograms:
         schemas: list[SchemaVersion] = []
 
         def match(request: MatchSeries) -> list[list[SeriesInfo]]:
-            database = self._node.meta.state.live_database_of(request.patterns[0])
-            if (
-                database is None
-                or schemas
-                or not all(each.startswith(f"{database.path}.") for each in request.patterns)
-            ):
-                raise NotAProgram
-            schemas.append(reads.schema(database_ref(database)))
+            schemas.append(self._schema_of(request.patterns, schemas, reads))
             return self._match(schemas[0], request.patterns, request.exact)
 
         try:
@@ -147,7 +204,13 @@ class TreePrograms:
             raise NotAProgram
         return [list(map(_of_placeholder, each)) for each in matches]
 
-    def _match(self, schema: SchemaVersion, patterns: tuple[str, ...], exact: bool) -> list[list[SeriesInfo]]:
+    def _match(
+        self,
+        schema: SchemaVersion,
+        patterns: tuple[str, ...],
+        exact: bool,
+        oldest: Callable[[str], int] = lambda _: INT64_MIN,
+    ) -> list[list[SeriesInfo]]:
         read = FindSeries(patterns, SERIES_MAX + 1, exact=exact)
         if not read.is_quick(schema.tree, ""):
             raise NotAProgram
@@ -155,7 +218,7 @@ class TreePrograms:
         if sum(map(len, matches)) > SERIES_MAX:
             raise NotAProgram
         describe = partial(self._catalog.series_info, schema.database)
-        return [sorted([describe(series, INT64_MIN) for series in each], key=_PATH) for each in matches]
+        return [sorted([describe(series, oldest(series.device)) for series in each], key=_PATH) for each in matches]
 
 
 def _of_placeholder(series: SeriesInfo) -> SeriesInfo:

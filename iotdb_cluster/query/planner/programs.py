@@ -21,6 +21,7 @@ from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.planner.compiler import keeps_state
 from iotdb_cluster.query.planner.conditions import without_time_bounds
+from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.planner.series import expressions_of
 from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program, ProgramRows
 from iotdb_cluster.query.requests import MatchSeries, Request, SeriesInfo
@@ -47,20 +48,26 @@ class DeviceQuery(NamedTuple):
     high: int
 
 
+def _is_short_and_regular(query: Query) -> bool:
+    """Return whether a query has a short select list, and no groups other than windows of a fixed length."""
+    grouping = query.grouping
+    is_fixed = isinstance(grouping, GroupByTime) and not (grouping.interval.months or grouping.step.months)
+    return (is_fixed or grouping is None) and len(query.items) <= SERIES_MAX
+
+
+def needs_no_cursor(query: Query) -> bool:
+    """Return whether the plan of a query usually asks only for states, latest points, or the rows of whole devices."""
+    return _is_short_and_regular(query) and (query.last or query.by_device or is_aggregation(query))
+
+
 def may_flatten(query: Query) -> bool:
     """Return whether a query has only clauses that a flat plan can have."""
-    grouping = query.grouping
-    if isinstance(grouping, GroupByTime):
-        if grouping.interval.months or grouping.step.months:
-            return False
-    elif grouping is not None:
-        return False
-    return len(query.items) <= SERIES_MAX and query == Query(
+    return _is_short_and_regular(query) and query == Query(
         items=query.items,
         from_=query.from_,
         last=query.last,
         where=query.where,
-        grouping=grouping,
+        grouping=query.grouping,
         having=query.having,
         order=query.order,
         fill=query.fill,

@@ -63,6 +63,7 @@ class Generator:
     def tree_query(self) -> str:
         one, low = self.one(*DEVICES), self.time()
         device = self.one(*[one] * 5, f"{one}, {self.one(*DEVICES)}", "root.p.d2, root.p.d1", "root.p.*")
+        many = self.one("root.p.*", "root.p.*", "root.p.**", "root.p.d*", "root.p.d2.*, root.p.d1", "root.*.d1", one)
         tests = [
             self.one(self.span(), self.span(), f"time BETWEEN {low} AND {low + 900}", f"time = {low}", ""),
             self.one("", "", "", "kw > 2", "n <= 7 AND f > 1.5", "(ok = true OR s = 'x')", "gone > 1", "kw IS NULL"),
@@ -82,7 +83,12 @@ class Generator:
         )
         edges = self.one(f"[{low}, {low + 1700})", f"({low}, {low + 2000}]")
         windows = f" GROUP BY ({edges}, {self.one('300ms', '1s', '200ms, 500ms', '1s, 400ms')})"
+        by_device = f"{self.one('', '', ' ORDER BY time DESC', ' ORDER BY device DESC')}{limit} ALIGN BY DEVICE"
         return self.one(
+            f"SELECT {series} FROM {many}{where}{fill}{by_device}",
+            f"SELECT {calls} FROM {many}{where}{self.one('', windows)}{by_device}",
+            f"SELECT {calls} FROM {many}{where}{self.one('', windows + end, ' GROUP BY LEVEL = 1')}",
+            f"SELECT LAST {self.one('*', 'kw, s', 'r')} FROM {many}{self.one('', f' WHERE {self.span()}')}{limit}",
             f"SELECT {series} FROM {device}{where}{end}",
             f"SELECT {series} FROM {device}{where}{end}",
             f"SELECT {series} FROM {device}{where}{fill} ORDER BY {self.one('kw DESC', 'n, time DESC')}{limit}",

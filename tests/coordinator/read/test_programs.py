@@ -126,6 +126,7 @@ def test_tree_programs_equal_the_distributed_path(monkeypatch, seed):
             5: "GRANT READ_DATA ON root.p.** TO USER anna",
             19: "GRANT READ_DATA ON root.q.d1.kw TO USER anna",
             33: "REVOKE READ_DATA ON root.p.** FROM USER anna",
+            36: "GRANT READ_DATA ON root.p.d2.** TO USER anna",
             40: "SET TTL TO root.p.d2.** 3600000",
             42: "SET TTL TO root.p 3600000",
         }
@@ -133,7 +134,7 @@ def test_tree_programs_equal_the_distributed_path(monkeypatch, seed):
             disturb(trial, step)
             if step in others or step < 40:  # a TTL refuses old rows
                 change(root, others.get(step) or generate.tree_change())
-            for _ in range(8):
+            for _ in range(11):
                 dialect = generate.one(*DIALECTS_BY_NAME.values(), *[root.session.dialect] * 4)
                 user = generate.one("root", "root", "root", "anna")
                 sql = SqlSession(trial, generate.one(*trial.numbers), user, tables=False, dialect=dialect)
@@ -182,6 +183,11 @@ PANELS = [
     "SELECT kw FROM root.p.d1 ORDER BY n DESC LIMIT 5",
     "SELECT p.d1.kw, p.d2.kw FROM root WHERE time > now() - 1h",
     "SELECT LAST p.d1.kw, p.d2.kw FROM root WHERE time >= 0",
+    "SELECT LAST * FROM root.p.**",
+    "SELECT max_value(kw) FROM root.p.* WHERE time > now() - 1h",
+    "SELECT avg(kw) FROM root.p.* GROUP BY ([0, 2000000000000), 999d), LEVEL = 1",
+    "SELECT round(avg(kw * 1000), 1) FROM root.p.* WHERE n > 0 ALIGN BY DEVICE",
+    "SELECT kw FROM root.p.* WHERE time > now() - 1h ALIGN BY DEVICE",
 ]
 
 
