@@ -171,10 +171,9 @@ class GroupReader:
         await self.confirm_replicas(target)
         if self.inline_steps.left and _is_small(target, request):
             await self.wait_for_index(target.owner)
-            is_weak = self.consistency == "weak"
-            if is_weak or self._is_readable_here(target.owner):
+            if self._indexes is not None and not self._indexes.unconfirmed([target.owner]):
                 with suppress(Abandoned, CallerError), self.inline_steps.spend():  # the leader's workers take over
-                    return await attempt(self._node.id, self.deadline, "weak" if is_weak else "strong", is_inline=True)
+                    return await attempt(self._node.id, self.deadline, self.consistency, is_inline=True)
         self.inline_steps.end()
         try:
             return await self.read_with_memory_retries(target.owner, attempt)
