@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
+from functools import partial
 
 import numpy as np
 import pyarrow as pa
@@ -13,8 +14,8 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
+from iotdb_cluster.query.programs import FILTERED_DEVICES_MAX
 from iotdb_cluster.runtime.cancellation import interruptible
-from iotdb_cluster.table_sql.execute.device_verdicts import record_verdicts
 from iotdb_cluster.table_sql.execute.engine import VECTOR_ROWS, EngineConnection, EngineInput
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, STRING
 from iotdb_cluster.table_sql.generate.string_sizes import StringSizes
@@ -24,11 +25,23 @@ from iotdb_cluster.tables.arrays import from_arrow, integer_array, string_length
 from iotdb_cluster.tables.scans.interface import DeviceList
 
 SELECTIONS_CACHE_BYTES = 8 * MIB
+VERDICTS_MAX = 2 * FILTERED_DEVICES_MAX  # of one list of conditions
+VALUE_BYTES = 130  # the estimated memory of a string, without its characters
 
-# Entries keep the label arrays whose ids are in their keys. The cached list of a table's devices reuses its arrays.
-_selections: Cache[Hashable, tuple[list[pa.Array], Int64Array]] = Cache(
+type Verdicts = dict[tuple[str | None, ...], bool]
+"""Whether a device passes some conditions, by its values of the `tested_labels`. It holds for any user and schema."""
+
+# A scan that could be a program keeps verdicts, which the program needs. Any other keeps positions in its list, with
+# the label arrays whose ids are in the key. The cached list of a table's devices reuses its arrays.
+_selections = Cache[Hashable, Verdicts | tuple[list[pa.Array], Int64Array]](
     "table_device_filters", bytes_max=SELECTIONS_CACHE_BYTES
 )
+
+
+def known_verdicts(conditions: tuple[str, ...]) -> Verdicts:
+    """Return the verdicts that the engine has given for the SQL of some conditions."""
+    verdicts = _selections.get(conditions) if conditions else {(): True}
+    return verdicts if isinstance(verdicts, dict) else {}
 
 
 def device_input(devices: DeviceList, labels: Mapping[str, str]) -> EngineInput:
@@ -49,15 +62,24 @@ def select_devices(
         devices = devices if matches.all() else devices.take(np.flatnonzero(matches))
     if not plan.device_tests or not len(devices):
         return devices
-    tests = [test.sql for test in plan.device_tests]
-    key = *tests, *(test.is_optional for test in plan.device_tests), *plan.choices.values(), *map(id, arrays)
-    if (cached := _selections.get(key)) is None:
-        cached = arrays, _positions(devices, plan.device_tests, connection, statement)
-        chars = sum(map(len, tests)) + sum(
-            KIB // 8 + len(text) for strings in plan.choices.values() for text in strings
+    tests = tuple(test.sql for test in plan.device_tests)
+    evaluate = partial(_positions, devices, plan.device_tests, connection, statement)
+    size = KIB + sum(map(len, tests))
+    if all(test.is_in_program for test in plan.device_tests) and len(devices) <= FILTERED_DEVICES_MAX:
+        values = list(
+            zip(*(devices.labels[label].to_pylist() for label in tested_labels(plan.device_tests)), strict=True)
         )
-        _selections.put(key, cached, KIB + chars + cached[1].nbytes + sum(a.get_total_buffer_size() for a in arrays))
-        record_verdicts(plan.device_tests, devices, cached[1])
+        if not all(map((verdicts := known_verdicts(tests)).__contains__, values)):
+            earlier = verdicts if len(verdicts) + len(values) <= VERDICTS_MAX else {}
+            verdicts = earlier | dict(zip(values, np.isin(np.arange(len(values)), evaluate()).tolist(), strict=True))
+            size += sum(VALUE_BYTES + len(value or "") for labels in verdicts for value in labels)
+            _selections.put(tests, verdicts, size)
+        return devices.take(np.flatnonzero(list(map(verdicts.__getitem__, values))))
+    key = *tests, *(test.is_optional for test in plan.device_tests), *plan.choices.values(), *map(id, arrays)
+    if not isinstance(cached := _selections.get(key), tuple):
+        cached = arrays, evaluate()
+        size += sum(VALUE_BYTES + len(text) for strings in plan.choices.values() for text in strings)
+        _selections.put(key, cached, size + cached[1].nbytes + sum(array.get_total_buffer_size() for array in arrays))
     return devices.take(cached[1])
 
 

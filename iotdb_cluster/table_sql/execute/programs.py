@@ -15,7 +15,7 @@ from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, NotA
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.storage import ValueBounds
-from iotdb_cluster.table_sql.execute.device_verdicts import known_verdicts
+from iotdb_cluster.table_sql.execute.device_selection import known_verdicts
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.operators import OperatorRows, run_operators
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, TableProgram
@@ -46,8 +46,7 @@ def select_devices(
     Raises NotAProgram if the engine has yet to evaluate the program's conditions on devices.
     """
     labels, choices, tested = program.input.labels, program.choices, program.input.tested
-    verdicts = known_verdicts(program.device_tests)
-    if verdicts is None:
+    if not (verdicts := known_verdicts(program.device_tests)):
         raise NotAProgram
     tags = {name: values for name, values in choices.items() if table.by_name[name].category is Category.TAG}
     devices_max = FILTERED_DEVICES_MAX if program.bounds else DEVICES_MAX

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from iotdb_cluster.common.value_types import ClientType
@@ -64,6 +65,7 @@ def compile_program(plan: QueryPlan) -> None:
     try:
         plan.program = _ProgramBuilder(plan, scan).build(nodes[::-1])
         plan.program_tests = [test.condition.sql for test in scan.device_tests]
+        scan.device_tests = [replace(test, is_in_program=True) for test in scan.device_tests]
     except NoOperatorError:
         plan.program = None
 

@@ -42,6 +42,7 @@ class DevicePredicate:
     condition: Condition
     labels: dict[str, str]
     is_optional: bool = False
+    is_in_program: bool = False
     sql: str = ""
 
 
