@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile
+from operator import methodcaller
 
 from sqlglot import exp
 
@@ -73,7 +74,10 @@ def translate_fill(
         for column in columns:
             keys = groups or series_of(column)
             partition = Sql("PARTITION BY {}", joined(keys)) if keys else EMPTY
-            results.append(WindowColumn(fill(column, partition + order_by(terms)), keys))
+            result = WindowColumn(fill(column, partition + order_by(terms)), keys)
+            if method == "PREVIOUS" and bound is None and column not in groups:
+                result = result._replace(order=terms, from_neighbors=methodcaller("latest", column))
+            results.append(result)
         return results
 
     if method != "LINEAR" and not groups and bound is None and not node.args.get("time"):

@@ -9,8 +9,17 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.common.columns import Array, BoolArray, Column, DictionaryText, Int64Array, TextColumn, spread
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.columns import (
+    Array,
+    BoolArray,
+    Column,
+    DictionaryText,
+    Int64Array,
+    TextColumn,
+    concat_columns,
+    spread,
+)
+from iotdb_cluster.common.limits import INLINE_CELLS_MAX, INT64_MAX
 from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
@@ -22,11 +31,14 @@ from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read
 from iotdb_cluster.table_sql.execute.rounded_numerics import rounded_numerics
 from iotdb_cluster.table_sql.plan.operators import (
     CalendarWindow,
+    ChosenValue,
     ColumnSource,
     DirectPlan,
     EndValue,
+    FillGaps,
     FilterRows,
     LimitRows,
+    MappedNumber,
     NumberRows,
     PhysicalOperator,
     ProjectRows,
@@ -34,8 +46,10 @@ from iotdb_cluster.table_sql.plan.operators import (
     RepeatedConstant,
     RequireWholeGroups,
     RoundedNumeric,
+    ShiftedValue,
     SortColumn,
     SortRows,
+    Spread,
     StateMean,
     WindowSeconds,
     WindowStart,
@@ -158,6 +172,8 @@ def _apply(operator: PhysicalOperator, rows: OperatorRows) -> OperatorRows:
             return rows
         case ReduceRows():
             return _reduce(operator, rows)
+        case FillGaps():
+            return _fill_gaps(operator, rows)
         case NumberRows(column, partition, order):
             positions, is_first = _partitions(rows, partition, order)
             counted = np.arange(rows.length)
@@ -208,12 +224,76 @@ def _column(source: ColumnSource, rows: OperatorRows) -> Cells:
             return array_of([constant], kind).dictionary_encode().take(integer_array(zeros))
         case RoundedNumeric(number, digits, places):
             return rounded_numerics(column_of(_column(number, rows)), digits, places)
+        case ChosenValue():
+            return _chosen(source, rows)
+        case MappedNumber(function, name):
+            numbers = column_of(columns[name])
+            return Column(numbers.type, getattr(np, function)(numbers.values), numbers.valid)
+        case ShiftedValue():
+            return _shifted(source, rows)
         case _:
             return evaluate_term(source, {name: each for name, each in columns.items() if isinstance(each, Column)})
 
 
 def _numbers(cells: Cells) -> Array:
     return np.asarray(column_of(cells).values)
+
+
+def _decoded(cells: Cells) -> Column:
+    return column_of(cells.dictionary_decode() if isinstance(cells, pa.DictionaryArray) else cells)
+
+
+def _chosen(source: ChosenValue, rows: OperatorRows) -> Column:
+    parts = {
+        index: _decoded(rows.columns[each]) if isinstance(each, str) else Column.of(each.type.stored_type, [each.value])
+        for index, each in enumerate(source.outcomes)
+        if each is not None
+    }
+    kind, *others = {part.type for part in parts.values()}
+    if others:  # windows in seconds are integers, whatever their type is
+        raise EngineNeededError
+    outcomes = [parts.get(index, Column.nulls(kind, 1)) for index in range(len(source.outcomes))]
+    choices = np.full(rows.length, len(source.tests))
+    for index, test in reversed(list(enumerate(source.tests))):
+        choices[passing_rows(test, rows.columns)] = index
+    lengths = np.array(list(map(len, outcomes)))
+    firsts = lengths.cumsum() - lengths
+    return concat_columns(outcomes)[firsts[choices] + np.arange(rows.length) * (lengths > 1)[choices]]
+
+
+def _shifted(source: ShiftedValue, rows: OperatorRows) -> Column:
+    positions, is_first = _partitions(rows, source.partition, source.order)
+    if not _changes(positions, _sort_keys(rows, source.order), is_first.copy()).all():
+        raise EngineNeededError  # rows that tie have no defined order
+    column, counted = _decoded(rows.columns[source.column]), np.arange(rows.length)
+    if source.offset:
+        wanted = counted + max(-rows.length, min(source.offset, rows.length))
+    else:
+        wanted = np.maximum.accumulate(counted * (column.mask()[positions] | is_first))
+    found, partitions = wanted.clip(0, rows.length - 1), is_first.cumsum()
+    is_inside = (found == wanted) & (partitions[found] == partitions)
+    ranks = positions.argsort()
+    return column[positions[found[ranks]]].masked(is_inside[ranks])
+
+
+def _fill_gaps(operator: FillGaps, rows: OperatorRows) -> OperatorRows:
+    positions, is_first = _partitions(rows, operator.keys, [SortColumn(operator.window)])
+    firsts, count = positions[is_first], operator.count
+    series = max(len(firsts), operator.fills_empty_input)
+    if series * count > INLINE_CELLS_MAX or abs(operator.first) + count * operator.width > MAGNITUDE_MAX:
+        raise EngineNeededError
+    windows, rests = np.divmod(_numbers(rows.columns[operator.window])[positions] - operator.first, operator.width)
+    if np.count_nonzero((windows < 0) | (windows >= count) | (rests != 0)):
+        raise EngineNeededError
+    targets, length = (is_first.cumsum() - 1) * count + windows, series * count
+    columns = OperatorRows(rows.length, {key: rows.columns[key] for key in operator.keys}).take(firsts.repeat(count))[1]
+    labels = operator.first + np.arange(count) * operator.width
+    columns[operator.window] = Column(DataType.INT64, np.tile(labels, series))
+    for name in operator.aggregates:
+        column, valid = column_of(rows.columns[name])[positions], np.zeros(length, np.bool_)
+        valid[targets] = column.mask()
+        columns[name] = Column(column.type, spread(column.values, targets, length), valid)
+    return OperatorRows(length, columns)
 
 
 def _calendar_labels(window: CalendarWindow, times: Int64Array) -> Int64Array:
@@ -249,7 +329,22 @@ def _reduce(operator: ReduceRows, rows: OperatorRows) -> OperatorRows:
             column = column_of(rows.columns[source])[positions]
             states[number] = reduce_points(times, column, bounds, groups, needs)
         columns[name] = _state_column(states[number], part, count)
+    for name, wanted in operator.spreads.items():
+        columns[name] = _spread(wanted, column_of(rows.columns[wanted.column])[positions], is_first.cumsum() - 1, count)
     return OperatorRows(count, columns)
+
+
+def _spread(wanted: Spread, column: Column, groups: Int64Array, count: int) -> Column:
+    """Return the variance or standard deviation of each of `count` groups, given the group of each row."""
+    values, groups = np.asarray(column.values, np.float64)[column.mask()], groups[column.mask()]
+    counts = np.bincount(groups, minlength=count)
+    deviations = values - values[groups.searchsorted(groups)]  # from the first value, so that equal values give 0
+    deviations -= (np.bincount(groups, deviations, count) / counts)[groups]
+    squares = np.bincount(groups, deviations * deviations, count)
+    if not np.isfinite(squares).all():
+        raise EngineNeededError
+    variances = squares / np.maximum(counts - wanted.correction, 1)
+    return Column(DataType.DOUBLE, variances**wanted.power, counts > wanted.correction)
 
 
 def _state_column(states: States, part: str, count: int) -> Column:
@@ -271,11 +366,15 @@ def _partitions(
     grouping = _sort_keys(rows, list(map(SortColumn, partition)))
     keys = [*grouping, *_sort_keys(rows, order)]
     positions = np.lexsort(keys[::-1]) if keys else np.arange(rows.length)
-    is_first = np.arange(rows.length) == 0
-    for key in grouping:
+    return positions, _changes(positions, grouping, np.arange(rows.length) == 0)
+
+
+def _changes(positions: Int64Array, keys: Sequence[Array], is_first: BoolArray) -> BoolArray:
+    """Also mark in `is_first` the positions at which a key differs from that at the previous one, and return it."""
+    for key in keys:
         ordered = key[positions]
         is_first[1:] |= ordered[1:] != ordered[:-1]
-    return positions, is_first
+    return is_first
 
 
 def _sort_keys(rows: OperatorRows, order: Sequence[SortColumn]) -> list[Array]:

@@ -25,19 +25,23 @@ class ReadingStep(NamedTuple):
 class NeighborRows(Protocol):
     """The rows around the current one, in the partition and order of one call. All methods raise NeedsSortError."""
 
-    def shifted(self, value: SqlValue, offset: int) -> Sql:
+    def shifted(self, value: SqlValue, offset: int, /) -> Sql:
         """Return a value in the row that is `offset` rows later, or null if there is no such row."""
         ...
 
-    def has_row(self, offset: int) -> Sql:
+    def latest(self, value: SqlValue, /) -> Sql:
+        """Return a value in the latest row up to the current one in which it is not null."""
+        ...
+
+    def has_row(self, offset: int, /) -> Sql:
         """Return whether there is a row `offset` rows later."""
         ...
 
-    def moving(self, function: NeighborFunction, value: SqlValue) -> Sql:
+    def moving(self, function: NeighborFunction, value: SqlValue, /) -> Sql:
         """Aggregate a value over the call's frame. All results but a count are DOUBLE."""
         ...
 
-    def step(self, value: SqlValue, time: SqlValue) -> ReadingStep:
+    def step(self, value: SqlValue, time: SqlValue, /) -> ReadingStep:
         """Compare a value with its device's previous one that is not null."""
         ...
 

@@ -283,6 +283,9 @@ class _SubstitutedRows:
     def shifted(self, value: SqlValue, offset: int) -> Sql:
         return self.rows.shifted(self.substitution.value(value), offset)
 
+    def latest(self, value: SqlValue) -> Sql:
+        return self.rows.latest(self.substitution.value(value))
+
     def has_row(self, offset: int) -> Sql:
         return self.rows.has_row(offset)
 

@@ -257,6 +257,9 @@ class CallNeighbors:
     def shifted(self, value: SqlValue, offset: int) -> Sql:
         return self.source.column("shift", self.source.operand(value), *self._in_time_order(offset, offset))
 
+    def latest(self, _: SqlValue, /) -> Sql:
+        raise NeedsSortError  # it may be in any earlier shard
+
     def has_row(self, offset: int) -> Sql:
         return Sql("({} IS NOT NULL)", self.shifted(column_value(self.source.scan.time, TIMESTAMP), offset))
 

@@ -2,37 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.programs import SERIES_MAX
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.nodes import NumericRounding
-from iotdb_cluster.table_sql.expressions.picks import RowPick
-from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC, Type
-from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
+from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC
+from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_tuple
-from iotdb_cluster.table_sql.optimize.direct_reads import (
-    NoOperatorError,
-    OperatorBuilder,
-    is_sortable,
-    node_chain,
-    row_filter,
-)
+from iotdb_cluster.table_sql.optimize.direct_reads import NoOperatorError, is_sortable, node_chain
+from iotdb_cluster.table_sql.optimize.program_columns import ColumnBuilder
 from iotdb_cluster.table_sql.optimize.states import ScanStates
-from iotdb_cluster.table_sql.optimize.terms import TermColumns, comparison_term, numeric_term
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, Compute, Filter, PlanNode, Select, TableRead
-from iotdb_cluster.table_sql.plan.operators import (
-    CalendarWindow,
-    ColumnSource,
-    FilterRows,
-    ProjectRows,
-    ReduceRows,
-    RoundedNumeric,
+from iotdb_cluster.table_sql.plan.nodes import (
+    Aggregate,
+    AggregateStep,
+    Compute,
+    Filter,
+    GapFill,
+    PlanNode,
+    Select,
+    TableRead,
+    Window,
 )
+from iotdb_cluster.table_sql.plan.operators import FillGaps, FilterRows, NumberRows, ReduceRows, Spread
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, ProgramInput, TableProgram
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import AllRows, ScanPlan, StateColumns, tested_labels
@@ -41,8 +38,9 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.layout import field_series
 from iotdb_cluster.tables.scans.value_tests import ValueTest
 
-ROUNDED_PLACES_MAX = 6  # with more, Arrow writes small numbers with an exponent
-_FIRST_NAME = 1 << 30  # of the columns that only a program has, so that it does not renumber those of the plan
+# The correction of the count, and the power of the variance.
+_SPREADS = {"var_pop": (0, 1.0), "variance": (1, 1.0), "stddev_pop": (0, 0.5), "stddev": (1, 0.5)}
+_SKIP_NULLS = ("count", "sum", "avg", "min", "max", *_SPREADS)
 
 
 def compile_program(plan: QueryPlan) -> None:
@@ -70,20 +68,14 @@ def compile_program(plan: QueryPlan) -> None:
         plan.program = None
 
 
-class _ProgramBuilder(OperatorBuilder):
-    """Also chooses operators that compute terms and aggregate rows, which only the few rows of a program allow."""
+class _ProgramBuilder(ColumnBuilder):
+    """Also chooses operators that aggregate rows and fill gaps, which only the few rows of a program allow."""
 
     def __init__(self, plan: QueryPlan, scan: ScanPlan) -> None:
-        names = ColumnNames()
-        names.reserve(_FIRST_NAME)
-        super().__init__(plan, scan, names)
-        self._table = scan
-        self._types: dict[str, Type] = {name: column.type for name, column in scan.columns.items()}
+        super().__init__(plan, scan)
         self._types[DEVICE_GROUP] = None
-        self._terms = TermColumns(self._type_of, with_rounding=True)
         self._grouping_labels: tuple[str, ...] = ()
         self._is_latest = False
-        self._is_at_root = False  # no later node reads the columns that are added
 
     def build(self, nodes: Sequence[PlanNode]) -> Late[TableProgram]:
         scan = self._table
@@ -125,31 +117,27 @@ class _ProgramBuilder(OperatorBuilder):
         return (node.limit + node.offset) * (-1 if node.order and node.order[0].descending else 1)
 
     def add(self, node: PlanNode) -> None:
-        if isinstance(node, Filter):
-            self._filter(node.conditions)
-            return
         self._is_at_root = node is self._plan.root
-        super().add(node)
-        if isinstance(node, Select):
-            self._types = {name: value.type for name, value in node.outputs.items()}
-        elif isinstance(node, Compute):
-            self._types |= {name: self._types.get(sql.name) for name, sql in node.columns.items()}
-
-    def _type_of(self, sql: Sql) -> ClientType | None:
-        return kind if isinstance(kind := self._types.get(sql.name), ClientType) else None
+        match node:
+            case Filter():
+                self._filter(node.conditions)
+            case Window() if not node.sorted_by and not any(column.ranks for column in node.columns.values()):
+                for name, column in node.columns.items():
+                    self._add_window_column(name, column)
+            case GapFill(bins=bins) if bins.width and all(is_sortable(key.type) for key in node.keys):
+                labels = derive(bins.label_of, node.low), derive(bins.count, node.low, node.high), bins.width
+                names = node.window, tuple(key.name for key in node.keys), tuple(node.aggregates)
+                self.operators.append(derive(FillGaps, *names, *labels, node.fills_empty_input))
+            case _:
+                super().add(node)
+                if isinstance(node, Select):
+                    self._types = {name: value.type for name, value in node.outputs.items()}
+                elif isinstance(node, Compute):
+                    self._types |= {name: self._types.get(sql.name) for name, sql in node.columns.items()}
 
     def _filter(self, conditions: Sequence[Condition]) -> None:
         for condition in conditions:
-            if (alternatives := row_filter([condition.sql])) is None:
-                if (term := comparison_term(self._terms, condition.sql.unwrapped())) is None:
-                    raise NoOperatorError
-                self._project({(name := self._names.new()): term})
-                alternatives = ((ValueTest(name, "=", 1),),)
-            self.operators.append(derive(FilterRows, alternatives))
-
-    def _project(self, sources: dict[str, Late[ColumnSource]]) -> None:
-        if sources:
-            self.operators.append(derive(ProjectRows, late_dict(sources), True))
+            self.operators.append(derive(FilterRows, self._row_filter(condition.sql)))
 
     def result(self, value: SqlValue) -> str:
         """Return the column of a result. A rounded NUMERIC is already the text that the client gets."""
@@ -158,23 +146,6 @@ class _ProgramBuilder(OperatorBuilder):
         if output is not None and value.type is NUMERIC and isinstance(output.sql.unwrapped(), NumericRounding):
             return columns[0]
         return super().result(value)
-
-    def _typed_source(self, sql: Sql, kind: Type) -> Late[ColumnSource]:
-        if not isinstance(rounding := sql.unwrapped(), NumericRounding) or not self._is_at_root:
-            return super()._typed_source(sql, kind)
-        number = numeric_term(self._terms, rounding.number)
-        if number is None or number.type not in FLOATS or rounding.places > ROUNDED_PLACES_MAX:
-            raise NoOperatorError
-        return derive(RoundedNumeric, number.term, rounding.digits, rounding.places)
-
-    def _source(self, expression: Sql | RowPick) -> Late[ColumnSource]:
-        if not isinstance(expression, RowPick) and not expression.unwrapped().name:
-            if (number := numeric_term(self._terms, expression)) is not None and number.type is DOUBLE:
-                return number.term
-            bins = self._plan.time_keys.bins.get(expression)
-            if bins is not None and not bins.width and self._table.is_time(bins.source.name):
-                return CalendarWindow(bins.source.name, bins)
-        return super()._source(expression)
 
     def _aggregate(self, node: Aggregate) -> None:
         scan = self._table
@@ -185,18 +156,25 @@ class _ProgramBuilder(OperatorBuilder):
         # Of equal floats, such as 0 and -0, the engine may show any.
         if any(key.type in FLOATS or not is_sortable(key.type) for key in node.keys.values()):
             raise NoOperatorError
-        form = StateColumns(scan.time)
-        states = _TermStates(self._names, scan, form, self._terms)
-        if (finished := states.aggregates(node.calls)) is None:
-            raise NoOperatorError
         labels = {name: key.name for name, key in node.keys.items() if scan.is_label(key.name)}
         self._grouping_labels = tuple(labels.values())
-        reads_ends = all(part.startswith("last") for part in form.columns.values())
-        self._is_latest = reads_ends and len(labels) == len(node.keys) and not self.operators and not states.terms
         keys = self._sources(node.key_sql)
-        self._project(keys | states.terms)
         grouping = (*([DEVICE_GROUP] if labels else ()), *(name for name in keys if name not in labels))
-        self.operators.append(ReduceRows(grouping, tuple(keys), scan.time, form.fields, form.columns))
+        reads_stored = not self.operators and len(labels) == len(node.keys)
+        self._project(keys)
+        count, form = len(self.operators), StateColumns(scan.time)
+        calls = [self._without_modifiers(call, grouping) for call in node.calls]
+        spreads = {
+            each.column.name: Spread(self.column(each.call.sql[0]), *_SPREADS[each.function.name])
+            for each in calls
+            if each.function.name in _SPREADS and each.column.type is DOUBLE
+        }
+        states = _ColumnStates(self._names, scan, form, self.column)
+        if (finished := states.aggregates([each for each in calls if each.column.name not in spreads])) is None:
+            raise NoOperatorError
+        reads_ends = not spreads and all(part.startswith("last") for part in form.columns.values())
+        self._is_latest = reads_ends and reads_stored and len(self.operators) == count
+        self.operators.append(ReduceRows(grouping, tuple(keys), scan.time, form.fields, form.columns, spreads))
         self._states, self._types = form.columns, {}
         if not all(isinstance(sql, Sql) and sql.reads_only(form.columns) for sql in finished.values()):
             raise NoOperatorError
@@ -205,22 +183,36 @@ class _ProgramBuilder(OperatorBuilder):
         self._types |= {call.column.name: call.column.type for call in node.calls}
         self._add_seconds(node, keys)
 
+    def _without_modifiers(self, aggregate: SqlAggregate, grouping: tuple[str, ...]) -> SqlAggregate:
+        """Return a call without FILTER and DISTINCT, whose argument is null in the rows that they exclude."""
+        call = aggregate.call
+        if not (call.filter or call.distinct):
+            return aggregate
+        value = call.values[0]
+        if aggregate.function.name not in _SKIP_NULLS or len(call.values) > 1 or not is_sortable(value.type):
+            raise NoOperatorError
+        sql = value.sql
+        if call.filter:
+            sql = self._choose([self._row_filter(call.filter)], [self._outcome(sql), None])
+        if call.distinct:
+            name = self.column(sql)
+            self.operators.append(NumberRows(number := self._names.new(), (*grouping, name), ()))
+            sql = self._choose([((ValueTest(number, "=", 1),),)], [(name, value.type), None])
+        call = replace(call, values=[column_value(sql.name, value.type)], filter=EMPTY, distinct=False)
+        return replace(aggregate, call=call)
 
-class _TermStates(ScanStates):
-    """The states of a program, which has them for `terms` as for fields. Its `fields` are named as in the plan."""
 
-    def __init__(self, names: ColumnNames, scan: ScanPlan, form: StateColumns, columns: TermColumns) -> None:
+class _ColumnStates(ScanStates):
+    """The states of a program, which has them for computed columns as for fields. All are named as in the plan."""
+
+    def __init__(self, names: ColumnNames, scan: ScanPlan, form: StateColumns, column: Callable[[Sql], str]) -> None:
         super().__init__(names, FilteredScan(scan, ()), form, are_merged=False)
-        self._columns = columns
-        self._term_names: dict[int, str] = {}
-        self.terms: dict[str, Late[ColumnSource]] = {}
+        self._column = column
+        self._columns: dict[int, str] = {}
 
     def _field_name(self, value: SqlValue) -> str | None:
-        if super()._field_name(value) is not None:
-            return value.name
-        if id(value.sql) not in self._term_names:
-            if value.type is not DOUBLE or (number := numeric_term(self._columns, value.sql)) is None:
-                return None
-            self.terms[name := self._names.new()] = number.term
-            self._term_names[id(value.sql)] = name
-        return self._term_names[id(value.sql)]
+        if self.is_time(value) or self._rows.is_per_device(value.sql):
+            return None
+        if id(value.sql) not in self._columns:
+            self._columns[id(value.sql)] = self._column(value.sql)
+        return self._columns[id(value.sql)]

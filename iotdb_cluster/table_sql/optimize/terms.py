@@ -43,10 +43,14 @@ def stored_type(scan: ScanPlan, sql: Sql) -> ClientType | None:
 
 
 class TermColumns(NamedTuple):
-    """The types of the columns that a term may read. `with_rounding`, it may be one that data groups do not know."""
+    """The types of the columns that a term may read. `with_rounding`, it may be one that data groups do not know.
+
+    `as_column` may replace an expression with a column that has its value.
+    """
 
     type_of: Callable[[Sql], ClientType | None]
     with_rounding: bool = False
+    as_column: Callable[[Sql], Sql] = lambda sql: sql
 
     @classmethod
     def of(cls, scan: ScanPlan) -> TermColumns:
@@ -55,9 +59,9 @@ class TermColumns(NamedTuple):
 
 def numeric_term(columns: TermColumns, expression: Sql, depth: int = 0) -> NumericTerm | None:
     """Return the term of a stored number, or of arithmetic on such numbers in DOUBLE."""
-    sql = expression.unwrapped()
     if depth > TERM_DEPTH_MAX:
         return None
+    sql = columns.as_column(expression.unwrapped())
     if (kind := columns.type_of(sql)) is not None:
         return NumericTerm(Stored(sql.name), kind) if kind in (INT32, INT64, FLOAT, DOUBLE, TIMESTAMP) else None
     if isinstance(sql, Cast) and (operand := numeric_term(columns, sql.operand, depth + 1)) is not None:

@@ -69,17 +69,47 @@ class RoundedNumeric(NamedTuple):
     places: int
 
 
-type ColumnSource = (
-    str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | RoundedNumeric | Term
-)
-
-
 class SortColumn(NamedTuple):
     """A sort key that is a column."""
 
     name: str
     descending: bool = False
     nulls_first: bool = False
+
+
+class ChosenValue(NamedTuple):
+    """The outcome of the first test that a row passes, or else the last outcome. Each is a column, constant or null."""
+
+    tests: tuple[RowFilter, ...]
+    outcomes: tuple[str | RepeatedConstant | None, ...]
+
+
+class MappedNumber(NamedTuple):
+    """The result of one of numpy's functions for a column."""
+
+    function: str
+    column: str
+
+
+class ShiftedValue(NamedTuple):
+    """A column's value `offset` rows later in the partition. For 0, it is the latest one so far that is not null."""
+
+    column: str
+    partition: tuple[str, ...]
+    order: tuple[SortColumn, ...]
+    offset: int
+
+
+type _ProgramSource = CalendarWindow | RoundedNumeric | ChosenValue | MappedNumber | ShiftedValue | Term
+type ColumnSource = str | WindowStart | WindowSeconds | StateMean | EndValue | RepeatedConstant | _ProgramSource
+
+
+class Spread(NamedTuple):
+    """A `power` of a column's variance. The `correction` of the count is 1 for a sample, and 0 for a population."""
+
+    column: str
+    correction: int
+    power: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +143,20 @@ class ReduceRows:
     time: str
     fields: Mapping[str, Needs]
     columns: Mapping[str, str]
+    spreads: Mapping[str, Spread]
+
+
+@dataclass(frozen=True, slots=True)
+class FillGaps:
+    """Returns `count` windows from `first` on for each combination of `keys`, as the node `GapFill` does."""
+
+    window: str
+    keys: tuple[str, ...]
+    aggregates: tuple[str, ...]
+    first: int
+    count: int
+    width: int
+    fills_empty_input: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +184,9 @@ class LimitRows:
     limit: int | None
 
 
-type PhysicalOperator = ProjectRows | FilterRows | RequireWholeGroups | ReduceRows | NumberRows | SortRows | LimitRows
+type PhysicalOperator = (
+    ProjectRows | FilterRows | RequireWholeGroups | ReduceRows | FillGaps | NumberRows | SortRows | LimitRows
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,22 @@ DEVICE_TESTS = (
     "(owner = 'bob' OR meter > site)",
     "(meter = 'm2' OR owner > site)",
 )
+CHOICES = (
+    "CASE WHEN kw > 2 THEN 1 ELSE 0 END, CASE WHEN kw * 2 < 3 THEN 'low' WHEN n IN (7, 8) THEN s END",
+    "CASE s WHEN 'x' THEN kw WHEN 'y' THEN -kw ELSE 0 END, if(ok, meter, 'off')",
+    "coalesce(kw, f, 0), coalesce(s, owner), abs(kw - 3) * coalesce(f, 1), abs(f)",
+    "CASE WHEN NOT ok THEN day END, CASE WHEN owner IS NULL THEN true ELSE ok END",
+)
+ROW_AGGREGATES = (
+    "stddev(kw), var_pop(n), stddev_pop(f * 2.5), variance(DISTINCT n)",
+    "count(DISTINCT n), count(DISTINCT s), count(DISTINCT kw), sum(DISTINCT n), count(DISTINCT meter)",
+    "count(*) FILTER (WHERE kw > 2), avg(kw) FILTER (WHERE ok), count(DISTINCT s) FILTER (WHERE n > 7)",
+    "sum(CASE WHEN ok THEN 1 ELSE 0 END), max(abs(kw)), last(coalesce(kw, 0)), count(CASE WHEN n > 7 THEN s END)",
+)
+SHIFTS = (
+    "kw - lag(kw) OVER ({over})",
+    "lead(s, 2) OVER ({over}), lag(kw * 2, 3) OVER ({over}), lag(time) OVER ({over})",
+)
 TABLE = (
     "CREATE TABLE m (site TAG, meter TAG, owner ATTRIBUTE, kw DOUBLE, f FLOAT, n INT32, ok BOOLEAN, s STRING, day DATE)"
 )
@@ -124,10 +140,15 @@ class Generator:
             self.one(*[""] * 8, *DEVICE_TESTS),
             self.one(self.span(), self.span(), ""),
             self.one("", "", "", "kw > 2", "kw * 2 < f + 3", "(s = 'x' OR ok)", "n IS NOT NULL", "f <= 4.5"),
+            self.one(
+                *[""] * 9, "n IN (1, 2, 7, 20)", "s IN ('x', 'é')", "NOT ok", "s LIKE 'x%'", "coalesce(kw, 0) < 1"
+            ),
         ]
         rows = f"FROM m WHERE {' AND '.join(filter(None, tests))}" if any(tests) else "FROM m"
         columns = self.one("*", "kw", "time, meter, owner, s", "day, ok, 7 AS seven", "kw * 1000 AS w, round(f / 3, 2)")
+        columns = self.one(columns, columns, self.one(*CHOICES))
         calls = self.one(
+            *[self.one(*ROW_AGGREGATES)] * 3,
             "count(*)",
             "count(s), avg(kw), max(kw), min(n)",
             "sum(n), sum(f), max(day), min(time), max(time)",
@@ -139,7 +160,19 @@ class Generator:
         keys = self.one("meter", "site, meter", "date_bin(700ms, time)", "owner, date_bin(1s, time)", "n", "s")
         keys = self.one(keys, keys, keys, "date_bin(1mo, time)")
         order = f"time{self.one('', ' DESC')}, site, meter"
+        windows = (
+            f"ORDER BY {order}",
+            "PARTITION BY site, meter ORDER BY time",
+            "PARTITION BY ok, meter, site ORDER BY time DESC",
+        )
+        shifted = self.one(*SHIFTS).format(over=self.one(*windows))
+        low, series = self.time(), self.one("", "", ", meter", ", site, owner")
+        bounded = f"FROM m WHERE {' AND '.join(filter(None, [*tests, f'time BETWEEN {low} AND {low + 2500}']))}"
+        fill = self.one("", " FILL METHOD PREVIOUS", " FILL METHOD PREVIOUS", " FILL METHOD CONSTANT 7")
+        gaps = f"date_bin_gapfill({self.one('300ms', '1s')}, time){series}"
         return self.one(
+            f"SELECT time, site, meter, {shifted} {rows} ORDER BY {order}",
+            f"SELECT {gaps}, {calls} {bounded} GROUP BY {gaps}{self.one('', '', ' HAVING count(*) > 1')}{fill}",
             f"SELECT {columns} {rows}",
             f"SELECT {columns} {rows} ORDER BY {order}{self.one('', ' LIMIT 1', ' OFFSET 1 LIMIT 4')}",
             f"SELECT {columns} {rows} ORDER BY kw DESC, {order} LIMIT 3",

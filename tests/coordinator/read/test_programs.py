@@ -159,7 +159,7 @@ def test_table_programs_equal_the_distributed_path(monkeypatch, seed):
             disturb(trial, step)
             if step <= 40:  # a TTL refuses old rows
                 change(root, others.get(step) or generate.table_change())
-            for _ in range(3):
+            for _ in range(4):
                 sql = SqlSession(trial, generate.one(*trial.numbers), generate.one("root", "root", "anna"))
                 comparison.check(sql, generate.table_query())
         assert comparison.served[True] > 60
@@ -174,6 +174,11 @@ PANELS = [
     "SELECT avg(kw) FROM root.p.d1 GROUP BY ([0, 2000000000000), 999d, 333d)",
     "SELECT meter, last(kw) FROM m GROUP BY meter ORDER BY 2 DESC",
     "SELECT time, meter FROM m WHERE kw > 2 ORDER BY 1 DESC",
+    "SELECT CASE WHEN kw > 2 THEN 'high' ELSE 'low' END, coalesce(f, 0), abs(kw) FROM m WHERE n IN (1, 2) ORDER BY kw",
+    "SELECT time, kw - lag(kw) OVER (PARTITION BY meter ORDER BY time) FROM m WHERE meter = 'm1'",
+    "SELECT stddev(kw), count(DISTINCT n), count(*) FILTER (WHERE kw > 3), sum(CASE WHEN ok THEN 1 ELSE 0 END) FROM m",
+    "SELECT date_bin_gapfill(1d, time), meter, avg(kw) FROM m WHERE time BETWEEN now() - 2d AND now() + 2d "
+    "GROUP BY 1, 2 FILL METHOD PREVIOUS",
     "SELECT max(watts) FROM watts WHERE meter = 'm1'",
     "EXECUTE IMMEDIATE 'SELECT sum(kw) FROM m WHERE meter = ? AND kw < ?' USING 'm1', 9.5",
     "SELECT round(avg(kw * 1000), 1) AS watts FROM root.p.d1 WHERE time > now() - 1h AND n > 0",
