@@ -12,10 +12,14 @@ from typing import NamedTuple
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.storage import ValueBounds
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.types import Point
 
 DEVICES_MAX = 256
 FILTERED_DEVICES_MAX = 2_000  # if the program has `bounds`, with which storage skips most of their rows
 SERIES_MAX = 200
+
+type Points = dict[int, Point]
+"""The latest points of some series, by their positions."""
 
 
 class NotAProgram(Exception):

@@ -23,13 +23,22 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.query.aggregation.device_states import merge_responses
 from iotdb_cluster.query.devices.pages import merge_scans
 from iotdb_cluster.query.devices.subsets import DeviceSubset
-from iotdb_cluster.query.programs import NotAProgram, Program, ProgramRows
+from iotdb_cluster.query.programs import NotAProgram, Points, Program, ProgramRows
 from iotdb_cluster.query.requests import Aggregate, Latest, ReadPages
 from iotdb_cluster.query.shard_reads import pushdown
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard, readers_within
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible
-from iotdb_cluster.storage import ScanCounters, ShardRead, ShardReader, end_rows, scan_devices, scan_shards
+from iotdb_cluster.storage import (
+    ScanCounters,
+    ShardRead,
+    ShardReader,
+    end_rows,
+    latest_points,
+    scan_devices,
+    scan_shards,
+)
 from iotdb_cluster.storage.read.flat import DeviceRead, read_flat
+from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets, merge_rows, output_column
 
 CELLS_MAX = tunable(INLINE_CELLS_MAX, tests=(200,))
@@ -82,13 +91,29 @@ class ProgramReads:
             if program.low > program.high or not devices:
                 routes = []
             if len(devices) == 1:
-                shards = sorted([each for _, shards in routes for each in shards], key=_partition_of)
-                rows = self._read_one(schema, shards, program, end, rows_max)
+                rows = self._read_one(schema, _in_time_order(routes), program, end, rows_max)
             else:
                 rows = self._read_many(schema, routes, program, end, rows_max)
             self.rows_read += len(rows.times)
             if is_whole or _fewest_rows(rows, len(devices)) >= abs(end):
                 return rows
+        raise Abandoned
+
+    def latest(self, schema: SchemaVersion, device: str, series: Sequence[SeriesKey], low: int, high: int) -> Points:
+        """Return the latest point of each series of a device that has one. Also raises RoundNeeded."""
+        self.rows_read += 1
+        for directory, is_whole in self._directories(schema, low, high, -1):
+            with ExitStack() as pins:
+                shards = self._pin(schema, _in_time_order(self._routes(schema, directory, [device])), pins)
+                readers = readers_within(shards, low, high)
+                found = latest_points(ShardRead(readers, [device], series, low, high, counters=ScanCounters()))
+            points: Points = {}
+            for indexes, times, column in found:
+                points.update(
+                    zip(indexes.tolist(), zip(times.tolist(), column.values.tolist(), strict=True), strict=True)
+                )
+            if is_whole or len(points) == len(series):
+                return points
         raise Abandoned
 
     def execute(self, schema: SchemaVersion, request: Aggregate | Latest | ReadPages) -> object:
@@ -216,8 +241,8 @@ class ProgramReads:
         return _output(merged_owners, merged, program)
 
 
-def _partition_of(shard: tuple[int, SlotLocation]) -> int:
-    return key_partition(shard[0])
+def _in_time_order(routes: Iterable[tuple[object, _Shards]]) -> _Shards:
+    return sorted([each for _, shards in routes for each in shards], key=lambda shard: key_partition(shard[0]))
 
 
 def _output(owners: Int64Array | None, rows: RowSet | None, program: Program) -> ProgramRows:

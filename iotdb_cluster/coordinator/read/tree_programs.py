@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from msgspec import structs
 
@@ -38,19 +38,39 @@ from iotdb_cluster.query.planner.programs import (
     may_flatten,
     needs_no_cursor,
 )
-from iotdb_cluster.query.programs import DEVICES_MAX, SERIES_MAX, NotAProgram, Program
+from iotdb_cluster.query.programs import DEVICES_MAX, SERIES_MAX, NotAProgram, Points, Program
 from iotdb_cluster.query.requests import Aggregate, Latest, MatchSeries, MatchSets, ReadPages, Request, SeriesInfo
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import NO_FILTER
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.names import display_path
+from iotdb_cluster.storage.rows.grouping import SeriesKey
 
 PROGRAMS_BYTES_MAX = 8 * MIB
 PROGRAM_BYTES = 4 * KIB  # the estimated memory of a program, ...
 COLUMN_BYTES = KIB  # ... of each of its columns, ...
 CHAR_BYTES = 50  # ... and of each character of its query
 _PATH = attrgetter("path")
+
+
+class _DeviceReads(NamedTuple):
+    """The `DeviceReads` of one run. `oldest` returns a device's lowest time that has not expired."""
+
+    reads: ProgramReads
+    schema: SchemaVersion
+    device: str
+    oldest: Callable[[str], int]
+
+    def rows(self, program: Program) -> RowBatch:
+        if program.devices[0] == PLACEHOLDER:
+            program.devices = (self.device,)
+        program.low = max(program.low, self.oldest(program.devices[0]))
+        return self.reads.run(self.schema, program)
+
+    def latest(self, device: str, series: Sequence[SeriesKey], low: int, high: int) -> Points:
+        device = self.device if device == PLACEHOLDER else device
+        return self.reads.latest(self.schema, device, series, max(low, self.oldest(device)), high)
 
 
 class TreePrograms:
@@ -161,22 +181,14 @@ class TreePrograms:
         device: str,
         schema: SchemaVersion,
         reads: ProgramReads,
-    ) -> Callable[[Program], RowBatch]:
-        """Check the user's privileges, and return a function that reads with `device` in place of the placeholder."""
-        node, auth = self._node, self._node.meta.state.auth
+    ) -> _DeviceReads:
+        """Check the user's privileges, and return the reads with `device` in place of the placeholder."""
+        auth = self._node.meta.state.auth
         if context.user != auth.administrator and not all(
             auth.permits(context.user, query.operation, path.replace(PLACEHOLDER, device)) for path in program.paths
         ):
             raise NotAProgram
-        ttl_of = node.ttl_of(schema.database)
-
-        def read(own: Program) -> RowBatch:
-            if own.devices[0] == PLACEHOLDER:
-                own.devices = (device,)
-            own.low = max(own.low, node.valid_from(context.now_ms, ttl_of(own.devices[0])))
-            return reads.run(schema, own)
-
-        return read
+        return _DeviceReads(reads, schema, device, self._node.valid_from_by_device(context.now_ms, schema.database))
 
     def _shared_program(
         self, query: Query, parts: DeviceQuery, context: QueryContext, schema: SchemaVersion

@@ -12,6 +12,7 @@ from iotdb_cluster.common.columns import Column, RowBatch, concat_rows
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.aggregation.windows import WindowBounds
+from iotdb_cluster.query.programs import Points
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.runtime.cancellation import interruptible
 
@@ -33,7 +34,7 @@ class FlatPlan:
     """The series that a plan reads, and its steps, which get their rows joined by time in ascending order.
 
     `window_range` is set for an aggregation: whether its windows descend, and `low` and `high` of `WindowRuns`.
-    For `end_rows` and `is_latest`, see `Program`.
+    For `end_rows`, see `Program`. With `last_rows`, the steps get what it makes of the latest points and the device.
     """
 
     series: Sequence[SeriesInfo] = ()
@@ -41,7 +42,7 @@ class FlatPlan:
     high: int = INT64_MAX
     descending: bool = False
     end_rows: int = 0
-    is_latest: bool = False
+    last_rows: Callable[[Points, str], RowBatch] | None = None
     window_range: tuple[bool, int, int | None] | None = None
     keeps_rows: bool = True  # no step so far adds or drops rows
     steps: list[FlatStep] = field(default_factory=list)

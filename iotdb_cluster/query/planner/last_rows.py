@@ -29,12 +29,12 @@ from iotdb_cluster.query.devices.series_reads import state_parts, without_roundi
 from iotdb_cluster.query.devices.sets import MatchedMeasurementSet
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
-from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatArguments, FlatPlan
+from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatPlan
 from iotdb_cluster.query.operators.sources import SCANS_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, DeviceMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import aliased_path
-from iotdb_cluster.query.programs import NotAProgram
+from iotdb_cluster.query.programs import NotAProgram, Points
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
@@ -218,23 +218,21 @@ class LastRows(Operator):
         if not isinstance(listed, ListedSeries) or not listed.count or len(self._intervals) != 1:
             raise NotAProgram
         flat.low, flat.high = self._intervals[0]
-        flat.series, flat.is_latest, flat.keeps_rows = listed.series, True, False
-        indexes = np.arange(listed.count)
+        indexes, series = np.arange(listed.count), listed.series
         names, types = (texts.tolist() for texts in listed.labels(indexes))
-        if len(set(listed.series)) < listed.count or listed.blobs(indexes).any():
+        if len(set(series)) < listed.count or listed.blobs(indexes).any():
             raise NotAProgram
 
-        def last_points(rows: RowBatch, arguments: FlatArguments) -> RowBatch:
-            positions, cells, device = [], list[bytes](), arguments.device.encode()
-            for column, name, type_name in zip(rows.columns, names, types, strict=True):
-                present = range(len(rows.times)) if column.valid is None else column.valid.nonzero()[0]
-                if len(present):
-                    positions.append(row := int(present[-1]))
-                    cells += name.replace(PLACEHOLDER.encode(), device), _format_value(column, row), type_name
+        def last_rows(points: Points, device: str) -> RowBatch:
+            times, cells, placeholder, shown = [], list[bytes](), PLACEHOLDER.encode(), device.encode()
+            for index, (time, value) in sorted(points.items()):
+                times.append(time)
+                text = value if isinstance(value, bytes) else java_text(value, series[index].type).encode()
+                cells += names[index].replace(placeholder, shown), text, types[index]
             columns = [Column(DataType.TEXT, TextColumn.of(cells[first::3])) for first in range(3)]
-            return RowBatch(rows.times[positions], columns)
+            return RowBatch(np.array(times, np.int64), columns)
 
-        flat.steps.append(last_points)
+        flat.series, flat.last_rows, flat.keeps_rows = series, last_rows, False
 
     def _read(self, parts: tuple[DevicePart, ...]) -> Steps[StatesByKind]:
         intervals = self._intervals
@@ -286,11 +284,6 @@ def _format_values(values: Any, data_type: DataType) -> TextColumn:
     if data_type is DataType.TEXT or len(values) >= FORMATTED_TOGETHER_MIN:
         return java_column(values, data_type)
     return TextColumn.of([java_text(value, data_type).encode() for value in values.tolist()])
-
-
-def _format_value(column: Column, row: int) -> bytes:
-    values = column.values
-    return values[row] if isinstance(values, TextColumn) else java_text(values.item(row), column.type).encode()
 
 
 def _shown_names(measurement_set: MatchedMeasurementSet, paths: list[str], aliases: bool) -> dict[int, str]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec import structs
 
@@ -23,7 +23,7 @@ from iotdb_cluster.query.planner.compiler import keeps_state
 from iotdb_cluster.query.planner.conditions import without_time_bounds
 from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.planner.series import expressions_of
-from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program, ProgramRows
+from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Points, Program, ProgramRows
 from iotdb_cluster.query.requests import MatchSeries, Request, SeriesInfo
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.sql.ast.expressions import paths_of
@@ -103,6 +103,14 @@ def is_reusable(shape: Query) -> bool:
     )
 
 
+class DeviceReads(Protocol):
+    """The reads of one device each. They replace the placeholder, and apply the device's TTL."""
+
+    def rows(self, program: Program) -> RowBatch: ...
+
+    def latest(self, device: str, series: Sequence[SeriesKey], low: int, high: int) -> Points: ...
+
+
 class _DeviceColumns(NamedTuple):
     """The series that a flat plan reads of one device, their decimals if any is rounded, and their `positions`."""
 
@@ -141,23 +149,29 @@ class TreeProgram:
         if not 0 < len(self._devices) <= JOINED_DEVICES_MAX:
             raise NotAProgram
 
-    def run(
-        self, grouping: object, low: int, high: int, shown_device: str, read: Callable[[Program], RowBatch]
-    ) -> RowBatch:
-        """Return the result for a query's windows and times, given a function that runs the program of a device.
+    def run(self, grouping: object, low: int, high: int, shown_device: str, reads: DeviceReads) -> RowBatch:
+        """Return the result for a query's windows and times. `shown_device` replaces the placeholder in the rows.
 
-        `shown_device` replaces the placeholder in the rows. Raises NotAProgram, Abandoned or CallerError.
+        Raises NotAProgram, Abandoned or CallerError.
         """
         flat, windows = self._flat, _WHOLE_WINDOW
         low, high = max(low, flat.low), min(high, flat.high)
         if flat.window_range is not None and (grouping is not None or flat.window_range[1:] != (0, None)):
             windows = self._windows(grouping, *flat.window_range)
             low, high = max(low, windows[0].item(0)), min(high, windows[1].item(-1))
-        batches = [
-            read(Program((each.device,), each.series, low, high, each.rounded, None, flat.end_rows, flat.is_latest))
-            for each in self._devices
-        ]
-        rows = batches[0] if len(batches) == 1 else self._joined(batches)
+        if flat.last_rows is not None:
+            points = {
+                each.positions[index]: point
+                for each in self._devices
+                for index, point in reads.latest(each.device, each.series, low, high).items()
+            }
+            rows = flat.last_rows(points, shown_device)
+        else:
+            batches = [
+                reads.rows(Program((each.device,), each.series, low, high, each.rounded, None, flat.end_rows))
+                for each in self._devices
+            ]
+            rows = batches[0] if len(batches) == 1 else self._joined(batches)
         arguments = FlatArguments(shown_device, windows)
         for step in flat.steps:
             rows = step(rows, arguments)
@@ -188,6 +202,6 @@ def _by_device(flat: FlatPlan) -> list[_DeviceColumns]:
     for device, own in positions.items():
         listed = [flat.series[position] for position in own]
         keys, decimals = [(each.measurement, each.type) for each in listed], [each.decimals for each in listed]
-        is_rounded = not flat.is_latest and decimals.count(None) < len(decimals)
+        is_rounded = decimals.count(None) < len(decimals)
         devices.append(_DeviceColumns(device, keys, decimals if is_rounded else (), tuple(own)))
     return devices
