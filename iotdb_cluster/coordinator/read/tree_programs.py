@@ -65,7 +65,10 @@ class _DeviceReads(NamedTuple):
     def rows(self, program: Program) -> RowBatch:
         if program.devices[0] == PLACEHOLDER:
             program.devices = (self.device,)
-        program.low = max(program.low, self.oldest(program.devices[0]))
+        oldest, *others = set(map(self.oldest, program.devices))
+        if others:
+            raise Abandoned
+        program.low = max(program.low, oldest)
         return self.reads.run(self.schema, program)
 
     def latest(self, device: str, series: Sequence[SeriesKey], low: int, high: int) -> Points:

@@ -10,13 +10,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
+import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.aggregation.windows import WholeWindow, WindowBounds, WindowRuns, windows_of
 from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatArguments, FlatPlan, concat_batches
-from iotdb_cluster.query.operators.joining import JoinSource, next_rows
+from iotdb_cluster.query.operators.joining import JoinSource, next_rows, scatter
 from iotdb_cluster.query.plan import QueryContext, drive
 from iotdb_cluster.query.planner import prepare_query
 from iotdb_cluster.query.planner.compiler import keeps_state
@@ -34,7 +36,7 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.sums import round_column
 
 WINDOWS_MAX = 5_000
-JOINED_DEVICES_MAX = 8  # for more, the scans of the data groups cost less
+JOINED_DEVICES_MAX = tunable(8, tests=(2,))  # for more, one scan costs less than a flat read of each
 JOINED_CELLS_MAX = 100_000
 _WHOLE_WINDOW = WholeWindow().slice(0, 1)
 
@@ -104,7 +106,7 @@ def is_reusable(shape: Query) -> bool:
 
 
 class DeviceReads(Protocol):
-    """The reads of one device each. They replace the placeholder, and apply the device's TTL."""
+    """The reads of a flat plan. They replace the placeholder, and apply TTLs."""
 
     def rows(self, program: Program) -> RowBatch: ...
 
@@ -112,15 +114,26 @@ class DeviceReads(Protocol):
 
 
 class _DeviceColumns(NamedTuple):
-    """The series that a flat plan reads of one device, their decimals if any is rounded, and their `positions`."""
+    """The series that a flat plan reads of each of some devices, and their decimals if any is rounded.
 
-    device: str
+    `positions` are those of all these columns in the plan, device by device.
+    """
+
+    devices: Sequence[str]
     series: Sequence[SeriesKey]
     decimals: Sequence[int | None]
     positions: tuple[int, ...]
 
-    def rounded(self, read: ProgramRows) -> RowBatch:
-        return RowBatch(read.times, list(map(round_column, read.columns, self.decimals)) or read.columns)
+    def joined(self, read: ProgramRows) -> RowBatch:
+        columns = list(map(round_column, read.columns, self.decimals)) or read.columns
+        if read.owners is None:
+            return RowBatch(read.times, columns)
+        times, rows = np.unique(read.times, return_inverse=True)
+        count, devices = len(times), len(self.devices)
+        if count * len(self.positions) > JOINED_CELLS_MAX:
+            raise Abandoned
+        stacks = [scatter(column.type, devices * count, [(read.owners * count + rows, column)]) for column in columns]
+        return RowBatch(times, [stack[at * count : (at + 1) * count] for at in range(devices) for stack in stacks])
 
 
 class TreeProgram:
@@ -163,15 +176,16 @@ class TreeProgram:
             points = {
                 each.positions[index]: point
                 for each in self._devices
-                for index, point in reads.latest(each.device, each.series, low, high).items()
+                for index, point in reads.latest(each.devices[0], each.series, low, high).items()
             }
             rows = flat.last_rows(points, shown_device)
         else:
             batches = [
-                reads.rows(Program((each.device,), each.series, low, high, each.rounded, None, flat.end_rows))
+                reads.rows(Program(each.devices, each.series, low, high, each.joined, None, flat.end_rows))
                 for each in self._devices
             ]
-            rows = batches[0] if len(batches) == 1 else self._joined(batches)
+            is_in_order = len(batches) == 1 and len(self._devices[0].devices) == 1
+            rows = batches[0] if is_in_order else self._joined(batches)
         arguments = FlatArguments(shown_device, windows)
         for step in flat.steps:
             rows = step(rows, arguments)
@@ -195,13 +209,17 @@ class TreeProgram:
 
 
 def _by_device(flat: FlatPlan) -> list[_DeviceColumns]:
+    """Divide the series among reads. Of many devices, those with the same series share one."""
     positions: dict[str, list[int]] = {}
     for position, series in enumerate(flat.series):
         positions.setdefault(series.device, []).append(position)
-    devices = []
+    shares = len(positions) > JOINED_DEVICES_MAX and flat.last_rows is None
+    groups: dict[object, _DeviceColumns] = {}
     for device, own in positions.items():
         listed = [flat.series[position] for position in own]
         keys, decimals = [(each.measurement, each.type) for each in listed], [each.decimals for each in listed]
         is_rounded = decimals.count(None) < len(decimals)
-        devices.append(_DeviceColumns(device, keys, decimals if is_rounded else (), tuple(own)))
-    return devices
+        key = (*keys, *decimals) if shares else device
+        group = groups.get(key) or _DeviceColumns((), keys, decimals if is_rounded else (), ())
+        groups[key] = group._replace(devices=(*group.devices, device), positions=(*group.positions, *own))
+    return list(groups.values())

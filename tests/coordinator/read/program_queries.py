@@ -6,7 +6,7 @@ PARTITION_MS = 1_000
 SPAN_MS = 5 * PARTITION_MS
 EXPIRED_MS = 86_400_000  # the age of the rows that a TTL of an hour hides
 SITES, METERS = "ab", ("m1", "m2", "m 3", "é")
-DEVICES = ("root.p.d1", "root.p.d2", "root.p.d2.inner", "root.q.d1")
+DEVICES = ("root.p.d1", "root.p.d2", "root.p.d2.inner", "root.p.d3", "root.q.d1")
 DEVICE_TESTS = (
     "meter LIKE 'm%'",
     "meter LIKE '_'",
@@ -101,6 +101,7 @@ class Generator:
         windows = f" GROUP BY ({edges}, {self.one('300ms', '1s', '200ms, 500ms', '1s, 400ms')})"
         by_device = f"{self.one('', '', ' ORDER BY time DESC', ' ORDER BY device DESC')}{limit} ALIGN BY DEVICE"
         return self.one(
+            f"SELECT {self.one('kw', 's, n', 'r', '*')} FROM {many}{self.one('', f' WHERE {self.span()}')}{end}",
             f"SELECT {series} FROM {many}{where}{fill}{by_device}",
             f"SELECT {calls} FROM {many}{where}{self.one('', windows)}{by_device}",
             f"SELECT {calls} FROM {many}{where}{self.one('', windows + end, ' GROUP BY LEVEL = 1')}",

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator import client_handler
 from iotdb_cluster.coordinator.read import slow_shapes
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
+from iotdb_cluster.query.planner import programs
 from tests.coordinator.read.program_queries import DEVICES, PARTITION_MS, SPAN_MS, TABLE, Generator
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
@@ -116,6 +117,7 @@ SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_tree_programs_equal_the_distributed_path(monkeypatch, seed):
+    monkeypatch.setattr(programs, "JOINED_DEVICES_MAX", 2 + seed % 2)  # with more, devices share a read
     with cluster(seed) as trial:
         generate, comparison = generator(trial, seed), Comparison(trial, monkeypatch)
         root = SqlSession(trial, tables=False)
