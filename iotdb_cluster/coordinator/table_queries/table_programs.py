@@ -56,7 +56,8 @@ class TablePrograms:
             return cached[1]
         if (devices := select_devices(program, table, schema.tree, granted)) is None:
             raise Abandoned
-        names = [*devices.paths, *program.device_tests, *(value for _, values in choices for value in values)]
+        paths = 2 * [*devices.paths]  # the list also keeps their lines and index
+        names = [*paths, *program.device_tests, *(value for _, values in choices for value in values)]
         size = KIB + granted.size_bytes + NAME_BYTES * len(names) + sum(map(len, names))
         self._devices.put(key, (version, devices), size + sum([label.nbytes for label in devices.labels]))
         return devices

@@ -15,6 +15,7 @@ from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, NotA
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.storage import ValueBounds
+from iotdb_cluster.storage.rows.name_lists import NameList
 from iotdb_cluster.table_sql.execute.device_selection import known_verdicts
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.operators import OperatorRows, run_operators
@@ -66,7 +67,9 @@ def select_devices(
     firsts: dict[tuple[str | None, ...], int] = {}
     combinations = zip(*map(by_name.__getitem__, program.input.grouping_labels), strict=True)
     groups = np.array([firsts.setdefault(values, index) for index, values in enumerate(combinations)], np.int64)
-    return ProgramDevices(list(chosen), [Column.of(DataType.TEXT, values) for values in by_name.values()], groups)
+    paths = NameList(chosen)
+    paths.cache_key = object()  # the runs of a program share the list, and so its lookups
+    return ProgramDevices(paths, [Column.of(DataType.TEXT, values) for values in by_name.values()], groups)
 
 
 def bind_program(

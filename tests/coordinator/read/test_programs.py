@@ -2,6 +2,7 @@
 
 import math
 import random
+import re
 from collections import Counter
 from dataclasses import replace
 
@@ -49,6 +50,8 @@ class Comparison:
                 assert len(batch.columns) == len(set(result.header.column_positions()))
         except CallerError as error:
             return error.code, []
+        if sql.session.tables and re.search(r"(first|last|last_by)\(", text):  # these may return -0.0 as 0.0
+            rows = [tuple(cell + 0.0 if isinstance(cell, float) else cell for cell in row) for row in rows]
         header = result.header
         header = replace(header, columns=list(header.columns), types=list(header.types))
         return header, rows if "ORDER BY" in text or not sql.session.tables else sorted(rows, key=_exact_cells)
