@@ -118,7 +118,7 @@ class ProgramReads:
 
     def execute(self, schema: SchemaVersion, request: Aggregate | Latest | ReadPages) -> object:
         """Return what the data groups would respond to a request. Also raises RoundNeeded."""
-        parts, counters = request.parts, ScanCounters()
+        parts = request.parts
         outputs = sum([len(part.devices) * len(part.outputs) for part in parts])
         if isinstance(request, Aggregate) and outputs * len(request.starts) > CELLS_MAX:
             raise Abandoned
@@ -126,7 +126,7 @@ class ProgramReads:
             request = structs.replace(request, bytes_max=min(request.bytes_max, BYTES_MAX))
         end = (1 if request.earliest else -1) if isinstance(request, Latest) else 0
         for directory, is_whole in self._directories(schema, *request.span, end):
-            responses = []
+            responses, counters = [], ScanCounters()
             for members, shards in self._routes(schema, directory, [name for part in parts for name in part.devices]):
                 subset = DeviceSubset.of(parts, list(range(len(parts))), members)
                 with ExitStack() as pins:

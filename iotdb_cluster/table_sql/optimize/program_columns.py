@@ -133,7 +133,8 @@ class ColumnBuilder(OperatorBuilder):
         if (alternatives := row_filter([condition.rewritten(_as_comparisons)])) is not None:
             return alternatives
         sql = condition.unwrapped()
-        if (term := condition_term(self._table, sql) or comparison_term(self._terms, sql)) is None:
+        term = comparison_term(self._terms, sql) if isinstance(sql, Compare) else condition_term(self._table, sql)
+        if term is None:
             raise NoOperatorError
         return ((ValueTest(self._add(term, BOOLEAN).name, "=", 1),),)
 
@@ -161,14 +162,16 @@ class ColumnBuilder(OperatorBuilder):
         return derive(RoundedNumeric, number.term, rounding.digits, rounding.places)
 
     def _source(self, expression: Sql | RowPick) -> Late[ColumnSource]:
-        if not isinstance(expression, RowPick):
+        if isinstance(expression, RowPick):
+            raise NoOperatorError
+        bins = self._plan.time_keys.bins.get(expression) if expression.columns == (self._table.time,) else None
+        if bins is not None and not bins.width and self._table.is_time(bins.source.name):
+            return CalendarWindow(bins.source.name, bins)
+        if bins is None:
             if (sql := self._as_column(expression.unwrapped())).name:
                 return sql.name
             if (number := numeric_term(self._terms, sql)) is not None and number.type is DOUBLE:
                 return number.term
-            bins = self._plan.time_keys.bins.get(expression)
-            if bins is not None and not bins.width and self._table.is_time(bins.source.name):
-                return CalendarWindow(bins.source.name, bins)
         return super()._source(expression)
 
 

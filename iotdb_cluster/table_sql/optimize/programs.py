@@ -11,7 +11,7 @@ from iotdb_cluster.query.programs import SERIES_MAX
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.nodes import NumericRounding
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql
-from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMERIC
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, FLOATS, NUMBERS, NUMERIC
 from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue, column_value
 from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_dict, late_tuple
 from iotdb_cluster.table_sql.optimize.direct_reads import NoOperatorError, is_sortable, node_chain
@@ -167,7 +167,7 @@ class _ProgramBuilder(ColumnBuilder):
         spreads = {
             each.column.name: Spread(self.column(each.call.sql[0]), *_SPREADS[each.function.name])
             for each in calls
-            if each.function.name in _SPREADS and each.column.type is DOUBLE
+            if each.function.name in _SPREADS and each.column.type is DOUBLE and each.call.values[0].type in NUMBERS
         }
         states = _ColumnStates(self._names, scan, form, self.column)
         if (finished := states.aggregates([each for each in calls if each.column.name not in spreads])) is None:
@@ -208,11 +208,11 @@ class _ColumnStates(ScanStates):
     def __init__(self, names: ColumnNames, scan: ScanPlan, form: StateColumns, column: Callable[[Sql], str]) -> None:
         super().__init__(names, FilteredScan(scan, ()), form, are_merged=False)
         self._column = column
-        self._columns: dict[int, str] = {}
+        self._columns: dict[int, tuple[str, Sql]] = {}  # by the id of the expression, which each keeps alive
 
     def _field_name(self, value: SqlValue) -> str | None:
         if self.is_time(value) or self._rows.is_per_device(value.sql):
             return None
         if id(value.sql) not in self._columns:
-            self._columns[id(value.sql)] = self._column(value.sql)
-        return self._columns[id(value.sql)]
+            self._columns[id(value.sql)] = self._column(value.sql), value.sql
+        return self._columns[id(value.sql)][0]
