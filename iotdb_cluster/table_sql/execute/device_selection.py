@@ -40,8 +40,9 @@ _selections = Cache[Hashable, Verdicts | tuple[list[pa.Array], Int64Array]](
 
 def known_verdicts(conditions: tuple[str, ...]) -> Verdicts:
     """Return the verdicts that the engine has given for the SQL of some conditions."""
-    verdicts = _selections.get(conditions) if conditions else {(): True}
-    return verdicts if isinstance(verdicts, dict) else {}
+    if not conditions:
+        return {(): True}
+    return verdicts if isinstance(verdicts := _selections.get(conditions), dict) else {}
 
 
 def device_input(devices: DeviceList, labels: Mapping[str, str]) -> EngineInput:
