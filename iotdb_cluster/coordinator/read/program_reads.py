@@ -102,7 +102,7 @@ class ProgramReads:
     def latest(self, schema: SchemaVersion, device: str, series: Sequence[SeriesKey], low: int, high: int) -> Points:
         """Return the latest point of each series of a device that has one. Also raises RoundNeeded."""
         self.rows_read += 1
-        for directory, is_whole in self._directories(schema, low, high, -1):
+        for directory, is_whole in self._directories(schema, low, high, -1, nearest=1):
             with ExitStack() as pins:
                 shards = self._pin(schema, _in_time_order(self._routes(schema, directory, [device])), pins)
                 readers = readers_within(shards, low, high)
@@ -125,7 +125,7 @@ class ProgramReads:
         if isinstance(request, ReadPages):
             request = structs.replace(request, bytes_max=min(request.bytes_max, BYTES_MAX))
         end = (1 if request.earliest else -1) if isinstance(request, Latest) else 0
-        for directory, is_whole in self._directories(schema, *request.span, end):
+        for directory, is_whole in self._directories(schema, *request.span, end, nearest=1):
             responses, counters = [], ScanCounters()
             for members, shards in self._routes(schema, directory, [name for part in parts for name in part.devices]):
                 subset = DeviceSubset.of(parts, list(range(len(parts))), members)
@@ -141,12 +141,12 @@ class ProgramReads:
         raise Abandoned
 
     def _directories(
-        self, schema: SchemaVersion, low: int, high: int, end: int
+        self, schema: SchemaVersion, low: int, high: int, end: int, nearest: int = NEAREST_PARTITIONS
     ) -> Iterator[tuple[ShardDirectory, bool]]:
-        """Yield the partitions to try, and whether they are all. Those at one `end` may be enough, unless it is 0."""
+        """Yield the partitions to try, and whether they are all. Unless `end` is 0, the `nearest` to it may suffice."""
         directory = ShardDirectory.of(schema.database, self._node.meta.state.slot_map, schema.state)
         directory = directory.between(low, high, self._node.partition_interval)
-        for count in (NEAREST_PARTITIONS, PARTITIONS_MAX) if end else (PARTITIONS_MAX,):
+        for count in (nearest, PARTITIONS_MAX) if end else (PARTITIONS_MAX,):
             if len(directory.partitions) <= count:
                 yield directory, True
             elif end:

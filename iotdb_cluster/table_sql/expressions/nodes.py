@@ -5,6 +5,7 @@ The accessors read `operands`, so they follow `Sql.rewritten`. All nodes but tho
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 from iotdb_cluster.table_sql.expressions.preimages import Step
@@ -13,6 +14,13 @@ from iotdb_cluster.table_sql.expressions.variables import Late
 
 PATH_NODES_MAX = 12  # between a `Monotonic` and its operand
 _ARITHMETIC_SYMBOLS = {f"({HOLE} {symbol} {HOLE})": symbol for symbol in "+-*/"}
+_CONSTRUCTS = re.compile(
+    rf"(?P<case>\(CASE( WHEN {HOLE} THEN {HOLE})+ ELSE {HOLE} END\))"
+    rf"|(?P<coalesce>\(?coalesce\({HOLE}(, {HOLE})+\)\)?)"
+    rf"|(?P<in_list>\({HOLE} IN \({HOLE}(, {HOLE})*\)\))"
+    rf"|(?P<abs>\(abs\({HOLE}\)\))|(?P<negative>\(-{HOLE}\))"
+    rf"|(?P<null>NULL)|(?P<try_double>\(TRY_CAST\({HOLE} AS DOUBLE\)\))"
+)
 
 
 class Integer(Sql):
@@ -270,6 +278,16 @@ class ValueIfFound(Sql):
 def arithmetic_symbol(sql: Sql) -> str | None:
     """Return +, -, * or / if an expression only applies that operator of DuckDB to its two operands."""
     return _ARITHMETIC_SYMBOLS.get(sql.template)
+
+
+def construct_of(sql: Sql) -> str | None:
+    """Return the name in `_CONSTRUCTS` of what an expression applies to its operands, if it does nothing else."""
+    return match.lastgroup if (match := _CONSTRUCTS.fullmatch(sql.template)) else None
+
+
+def is_cast_to(sql: Sql, sql_type: str) -> bool:
+    """Return whether an expression only casts its operand to this type, whatever its class is."""
+    return sql.template == f"(CAST({HOLE} AS {sql_type}))"
 
 
 def is_choice(sql: Sql) -> bool:

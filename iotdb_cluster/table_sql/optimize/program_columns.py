@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.expressions.neighbor_rows import NeedsSortError
-from iotdb_cluster.table_sql.expressions.nodes import Cast, Compare, Integer, Not, NumericRounding, Or
+from iotdb_cluster.table_sql.expressions.nodes import (
+    Cast,
+    Compare,
+    Integer,
+    Not,
+    NumericRounding,
+    Or,
+    construct_of,
+    is_cast_to,
+)
 from iotdb_cluster.table_sql.expressions.ordering import ascending
 from iotdb_cluster.table_sql.expressions.picks import RowPick
-from iotdb_cluster.table_sql.expressions.tree import HOLE, LITERAL_SIZE, ColumnRef, Literal, Sql
+from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Literal, Sql
 from iotdb_cluster.table_sql.expressions.types import (
     BOOLEAN,
     DOUBLE,
@@ -45,11 +53,8 @@ from iotdb_cluster.tables.scans.value_tests import IS_NOT_NULL, RowFilter, Value
 
 ROUNDED_PLACES_MAX = 6  # with more, Arrow writes small numbers with an exponent
 OPERATORS_MAX = 128
+OPERANDS_MAX = 33  # of one CASE or coalesce
 _FIRST_NAME = 1 << 30  # of the columns that only a program has, so that it does not renumber those of the plan
-_CASE = re.compile(rf"\(CASE( WHEN {HOLE} THEN {HOLE}){{1,16}} ELSE {HOLE} END\)")
-_COALESCE = re.compile(rf"\(?coalesce\({HOLE}(, {HOLE}){{1,16}}\)\)?")
-_IN_LIST = re.compile(rf"\({HOLE} IN \({HOLE}(, {HOLE})*\)\)")
-_MAPPINGS = {f"(abs({HOLE}))": "abs", f"(-{HOLE})": "negative"}
 _CONSTANT_TYPES = {SQL_TYPES[kind]: kind for kind in (BOOLEAN, INT32, INT64, FLOAT, DOUBLE, STRING)}
 
 type _Outcome = tuple[Late[str | RepeatedConstant], Type]
@@ -92,29 +97,29 @@ class ColumnBuilder(OperatorBuilder):
 
     def _as_column(self, sql: Sql) -> Sql:
         """Return a column in place of CASE, coalesce, abs, a negation or a needless cast, and otherwise the same."""
-        operands = sql.operands
-        if not sql.columns or not operands:
+        operands, construct = sql.operands, construct_of(sql)
+        if not sql.columns or not 0 < len(operands) <= OPERANDS_MAX:
             return sql
-        if _CASE.fullmatch(sql.template):
+        if construct == "case":
             outcomes = [*map(self._outcome, [*operands[1::2], operands[-1]])]
             return self._choose(list(map(self._row_filter, operands[:-1:2])), outcomes)
-        if _COALESCE.fullmatch(sql.template):
+        if construct == "coalesce":
             names = list(map(self.column, operands[:-1]))
             outcomes = [*((name, self._types.get(name)) for name in names), self._outcome(operands[-1])]
             return self._choose([((ValueTest(name, IS_NOT_NULL),),) for name in names], outcomes)
-        if sql.template in _MAPPINGS and (kind := self._types.get(name := self.column(operands[0]))) in FLOATS:
-            return self._add(MappedNumber(_MAPPINGS[sql.template], name), kind)
+        if construct in ("abs", "negative") and (kind := self._types.get(name := self.column(operands[0]))) in FLOATS:
+            return self._add(MappedNumber(construct, name), kind)
         own_type = self._type_of(operands[0])
-        return operands[0] if own_type and sql.template == Cast(operands[0], SQL_TYPES[own_type]).template else sql
+        return operands[0] if own_type and is_cast_to(sql, SQL_TYPES[own_type]) else sql
 
     def _outcome(self, expression: Sql) -> _Outcome | None:
         """Return a column or a short constant with its type, or None for NULL."""
         sql = expression.unwrapped()
         if sql.columns:
             return (name := self.column(sql)), self._types.get(name)
-        if sql.template == f"(TRY_CAST({HOLE} AS DOUBLE))":  # of FILL METHOD CONSTANT; only numbers are accepted below
+        if construct_of(sql) == "try_double":  # of FILL METHOD CONSTANT; only numbers are accepted below
             sql = Cast(sql.operands[0], "DOUBLE")
-        if isinstance(sql, Cast) and sql.operand.unwrapped().template == "NULL":
+        if isinstance(sql, Cast) and construct_of(sql.operand.unwrapped()) == "null":
             return None
         kind = _CONSTANT_TYPES.get(sql.sql_type) if isinstance(sql, Cast | Literal) else None
         if kind is None or sql.size > 2 * LITERAL_SIZE or (constant := plain_constant(sql)) is None:
@@ -179,7 +184,7 @@ def _as_comparisons(sql: Sql) -> Sql | None:
     """Return comparisons in place of a list after IN, or of the negation of a column."""
     if isinstance(sql, Not) and sql.operand.name:
         return Compare(sql.operand, "=", Integer(0))
-    if _IN_LIST.fullmatch(sql.template):
+    if construct_of(sql) == "in_list":
         return Or([Compare(sql.operands[0], "=", candidate) for candidate in sql.operands[1:]])
     return None
 

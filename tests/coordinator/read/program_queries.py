@@ -65,7 +65,9 @@ class Generator:
 
     def tree_change(self) -> str:
         device, share = self.one(*DEVICES), self.one(0, 0, 0.3)
-        rows = ", ".join(f"({time}, {self.cells(share)}, 1)" for time in self.times())
+        times = self.times()
+        full = self.one(*times)  # a column of only nulls creates no series, and is refused
+        rows = ", ".join(f"({time}, {self.cells(0 if time == full else share)}, 1)" for time in times)
         return self.one(
             *[f"INSERT INTO {device}(time, kw, f, n, ok, s, one) VALUES {rows}"] * 8,
             f"INSERT INTO {device}(time, extra{self.one(1, 2)}) VALUES ({self.time()}, 1.5)",
