@@ -111,17 +111,7 @@ class RollupStatements:
         derivation = Derivation(
             statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=()
         )
-        if plan.joined or plan.has_window_function:
-            if not node.meta.state.features.joined_views:
-                raise semantic_error(
-                    "a join or a window function in a materialized view needs this release on all nodes: "
-                    "finish the upgrade first"
-                )
-            derivation = structs.replace(derivation, joined=tuple(item.source for item in plan.joined) or UNSET)
-        if node.meta.state.features.joined_views:
-            derivation = with_copied_tags(derivation, plan, statement.table.database)
-        if plan.hold is not None:
-            derivation = structs.replace(derivation, max_age=plan.hold.max_age)
+        derivation = self._with_dependencies(derivation, plan, statement.table.database)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
             self._check_replacement(old, derivation)
@@ -130,14 +120,8 @@ class RollupStatements:
             warnings += present(self._short_ttl_warning(plan))
         if node.meta.state.features.first_fills and _needs_fill(old, derivation):
             derivation = structs.replace(derivation, is_filling=True)
-        if old is not None and old.derivation is not None and old.source_ids != derivation.source_ids:
-            # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
-            cutoff = max(
-                shifted_cutoff(frozen_before(node, old), -derivation.lookback), hidden_cutoffs(node, derivation).latest
-            )
-            trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
-            latest = max(old.derivation.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
-            derivation = structs.replace(derivation, expired_before=min(cutoff, latest))
+        if old is not None:
+            derivation = self._with_earlier_expiry(old, derivation, context)
         if old is not None and statement.replace and not statement.if_not_exists:
             derivation, orphans = await self._with_orphans_frozen(call, old, plan, derivation)
             warnings += present(orphans, self._lost_reading_warning(old, plan, derivation))
@@ -157,6 +141,33 @@ class RollupStatements:
         elif (view := node.meta.state.tables.get(database, name)) is not None:
             warnings += present(self._erasure_warning(view, derivation))
         return Completion(EXECUTED, warnings=warnings) if warnings else None
+
+    def _with_dependencies(self, derivation: Derivation, plan: RollupPlan, database: str) -> Derivation:
+        """Add what a definition records about joins, neighbors and HOLD. Raises CallerError during an upgrade."""
+        features = self._node.meta.state.features
+        if plan.joined or plan.has_window_function:
+            if not features.joined_views:
+                raise semantic_error(
+                    "a join or a window function in a materialized view needs this release on all nodes: "
+                    "finish the upgrade first"
+                )
+            derivation = structs.replace(derivation, joined=tuple(item.source for item in plan.joined) or UNSET)
+        if features.joined_views:
+            derivation = with_copied_tags(derivation, plan, database)
+        if plan.hold is not None:
+            derivation = structs.replace(derivation, max_age=plan.hold.max_age)
+        return derivation
+
+    def _with_earlier_expiry(self, old: Table, derivation: Derivation, context: ParseContext) -> Derivation:
+        """If the sources change, store the cutoffs. The old TTLs no longer apply, and the new are not recorded."""
+        node = self._node
+        if old.derivation is None or old.source_ids == derivation.source_ids:
+            return derivation
+        frozen = shifted_cutoff(frozen_before(node, old), -derivation.lookback)
+        cutoff = max(frozen, hidden_cutoffs(node, derivation).latest)
+        trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
+        latest = max(old.derivation.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
+        return structs.replace(derivation, expired_before=min(cutoff, latest))
 
     def _check_ttls(
         self,

@@ -22,6 +22,7 @@ from iotdb_cluster.table_sql.functions.aggregates.readings import COUNTER_AGGREG
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.nodes import AsofJoin, Filter, Join, JoinKind, PlanNode
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
 from iotdb_cluster.table_sql.views.held import ViewHold, view_hold
@@ -86,32 +87,9 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     translation = translate(workspace, lookup, extension=keep_plan)
     _check_clauses(workspace, translation.operations)
     scan = translation.scans[0]
-    if scan.table.is_undated:
-        raise semantic_error(
-            f"'{scan.table.full_name}' has no times, so it cannot be the first table of a materialized view: "
-            "select FROM the table with the readings, and JOIN this one"
-        )
-    if scan.table.is_system:
-        raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
+    _check_first_table(scan.table)
     hold = view_hold(workspace) if len(translation.scans) == 1 else None
-    times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
-    windows = [
-        (select, key.sql)
-        for select in workspace.grouped_selects
-        for key in select.keys
-        if key.type is ClientType.TIMESTAMP and key.sql in select.bins and select.bins[key.sql].source in times_sql
-    ]
-    if hold is not None:
-        windows = [(select, hold.window) for select in workspace.grouped_selects]
-    if len(windows) != 1:
-        time = sql_name(scan.table.time.name)
-        raise semantic_error(
-            f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
-            f"date_trunc('day', {time}, 'Europe/Berlin'). Name it by its position, as in GROUP BY 1: "
-            f"GROUP BY {time} means the source's column"
-            + (". The window must be one of the first table's time" if len(translation.scans) > 1 else "")
-        )
-    select, window = windows[0]
+    select, window = _time_window(workspace, scan, hold)
     read = dict.fromkeys((*scan.columns.values(), *(hold.columns if hold else ())))
     source_columns = tuple((column.name, column.id) for column in read if column.name)
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
@@ -149,6 +127,38 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         "window" in translation.operations,
         any(map(_omits_rows, bound[0].plan.bottom_up())),
     )
+
+
+def _check_first_table(table: Table) -> None:
+    if table.is_undated:
+        raise semantic_error(
+            f"'{table.full_name}' has no times, so it cannot be the first table of a materialized view: "
+            "select FROM the table with the readings, and JOIN this one"
+        )
+    if table.is_system:
+        raise semantic_error(f"'{table.full_name}' is built in and cannot be the source of a materialized view")
+
+
+def _time_window(workspace: Workspace, scan: ScanPlan, hold: ViewHold | None) -> tuple[GroupedSelect, Sql]:
+    """Return the aggregation and its one key that is a window of a scan's time. Raises CallerError."""
+    times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
+    windows = [
+        (select, key.sql)
+        for select in workspace.grouped_selects
+        for key in select.keys
+        if key.type is ClientType.TIMESTAMP and key.sql in select.bins and select.bins[key.sql].source in times_sql
+    ]
+    if hold is not None:
+        windows = [(select, hold.window) for select in workspace.grouped_selects]
+    if len(windows) != 1:
+        time = sql_name(scan.table.time.name)
+        raise semantic_error(
+            f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
+            f"date_trunc('day', {time}, 'Europe/Berlin'). Name it by its position, as in GROUP BY 1: "
+            f"GROUP BY {time} means the source's column"
+            + (". The window must be one of the first table's time" if len(workspace.scans) > 1 else "")
+        )
+    return windows[0]
 
 
 def _omits_rows(node: PlanNode) -> bool:
