@@ -174,7 +174,7 @@ def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
         )
     source = tree.args.get("from_")
     if source is None or not (isinstance(source.this.this, exp.Identifier) or is_hold(source.this.this)):
-        raise semantic_error("a materialized view must select FROM a table or view")
+        raise semantic_error("a materialized view must select FROM one table or view, to which it can join others")
     has_hold = any(isinstance(scan.form, HeldSpans) for scan in workspace.scans)
     if (has_hold or "counter_diff" in operations) and not _JOINS.union(["window"]).isdisjoint(operations):
         raise _refusal(
@@ -182,6 +182,8 @@ def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
             "compute it in one view with short windows, such as the energy by quarter hour, and add the rest in a "
             "second view that reads the first",
         )
+    if tree.args.get("distinct"):  # with ON, it would pass as a window function
+        raise _refusal("DISTINCT")
     if workspace.uses_now:
         raise _refusal("now()", "give the view a TTL to limit its age")
     for operation in operations:
