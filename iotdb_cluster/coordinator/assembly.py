@@ -236,11 +236,7 @@ class Coordinator:
         )
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions, histories)
         self.link_jobs, self.sites = LinkJobs(linking), SiteReceiver(linking)
-        undoing = UndoServices(
-            node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing, histories
-        )
-        self.undo_services = undoing
-        UndoRunner(undoing, scheduler)
+        undoing = self._undo_services(attributes, devices, refreshing, histories)
         self._undo_purger = UndoPurger(node, dropped_columns)
         self._lines = LineWriter(node, self.privileges, writer, writes, FieldWidener(refreshing, definitions))
         self.mqtt = MqttComponents(
@@ -273,6 +269,20 @@ class Coordinator:
             influx=InfluxStatements(node, self.privileges, self.audit, self._lines.widener),
             guard=StatementGuard(node, self.privileges, self.audit, handlers),
         )
+
+    def _undo_services(
+        self,
+        attributes: AttributeWriter,
+        devices: DeviceStatements,
+        refreshing: RefreshServices,
+        histories: HistoryWriter,
+    ) -> UndoServices:
+        """Create the services of UNDO, and schedule its runner."""
+        self.undo_services = UndoServices(
+            self._node, refreshing.catalog, self.changes, self.writer, attributes, devices.queue, refreshing, histories
+        )
+        UndoRunner(self.undo_services, refreshing.scheduler)
+        return self.undo_services
 
     async def postgres_writer(self) -> PostgresWriter:
         """Return the writer of the PostgreSQL port. The first call imports it on a worker."""
