@@ -65,13 +65,17 @@ class Ports(ExitStack):
 
     def _rest(self, route: str, **request: Any) -> Response:
         body = json.dumps({"database": self.database, **request})
-        _, result = self._http.call("POST", f"/rest/table/v1/{route}", body, self._login)
+        _, result = self._call("POST", f"/rest/table/v1/{route}", body, self._login)
         rows = list(map(tuple, result.pop("values", ())))
         result.pop("undo", None)  # each statement has another number
         return Response(str(result), rows) if result.get("code", 200) == 200 else Response(error=str(result))
 
+    def _call(self, *request: str) -> tuple[int, Any]:
+        with closing(self._http):  # the node closes a connection that is idle during a slow step
+            return self._http.call(*request)
+
     def metrics(self) -> str:
-        return self._http.call("GET", "/metrics")[1]
+        return self._call("GET", "/metrics")[1]
 
     def postgres(self, text: str, parameters: Sequence[Any] | None = None) -> Response:
         """Run a statement, which stays prepared."""
@@ -114,7 +118,7 @@ class Ports(ExitStack):
 
     def lines(self, readings: Sequence[Reading], route: str = "/write?precision=ns") -> str:
         path = f"{route}&db={self.database}"
-        status, text = self._http.call("POST", path, "\n".join(map(_line, readings)), self._login)
+        status, text = self._call("POST", path, "\n".join(map(_line, readings)), self._login)
         return "" if status == 204 else str(text)
 
     def checked_lines(self, readings: Sequence[Reading]) -> str:
