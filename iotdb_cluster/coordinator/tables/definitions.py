@@ -271,11 +271,16 @@ def _check_unused_history(access: TableAccess, state: MetaState, table: Table) -
 
 
 def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
-    """Return whether a change creates a materialized view, or gives one another source."""
+    """Return whether a change creates a materialized view, or lets one read other tables or older rows."""
     if not isinstance(change, changes.DefineDerivedTable):
         return False
     old = node.meta.state.tables.get(change.database, change.table)
-    return old is None or (old.derivation is not None and old.source_ids != change.derivation.source_ids)
+    if old is None or old.derivation is None:
+        return old is None
+    before, after = (
+        {(link.table_id, link.reach) for link in each.sources} for each in (old.derivation, change.derivation)
+    )
+    return before != after
 
 
 def _dropped_tables(node: NodeContext, change: changes.AnyChange) -> list[Table]:

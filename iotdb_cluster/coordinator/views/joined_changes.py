@@ -158,7 +158,10 @@ class JoinedChanges:
             stale += [change for change in found.stale if change.devices]
             missed += [change for change in found.missed if change.devices]
         if missed:
-            await self._missed.record(await unreached_times(self._node, self._reads, missed, self._missed.unfrozen()))
+            unfrozen = self._missed.unfrozen()
+            await self._missed.record(await unreached_times(self._node, self._reads, missed, unfrozen))
+            awaited = await self._run(unite, [change.times for change in missed])
+            await self._missed.follow_inserts(intersect([awaited, unfrozen]), ())  # they may freeze before their slice
         self._followed = claim.ids, losses
         return await self._run(self._of_view, stale) if stale else ViewChanges()
 

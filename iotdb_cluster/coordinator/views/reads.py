@@ -121,6 +121,8 @@ class RollupReads:
         """Return the column of the view or of its source for each label that is a key."""
         if table.id == self.view.id:
             return {label: table.columns[index] for label, index in self.plan.key_columns.items()}
+        if any(table.id == item.table.id for item in self.plan.joined):
+            return {}
         by_id = {column.id: column for column in table.columns}
         return {label: by_id[label] for label in self.plan.key_columns}
 
@@ -339,6 +341,10 @@ class RollupReads:
     async def stored_extent(self, low: int, high: int, groups: LabelChoice = EVERYTHING) -> Intervals:
         """Return the time range from the first to the last row that some groups of the view have in [low, high]."""
         return await self._extent(structs.replace(self._binding.table, ttl_ms=None), low, high, chosen=groups)
+
+    async def oldest_joined_time(self, joined: JoinedTable, low: int, high: int) -> int | None:
+        """Return the time of the first row of a joined table that the windows [low, high] read, if it has any."""
+        return min(await self._edge(joined.table, *joined.read_range(low, high)), default=None)
 
     async def has_source_rows(self, low: int, high: int, devices: LabelChoice) -> bool:
         """Return whether some devices of the source have a row in [low, high]."""

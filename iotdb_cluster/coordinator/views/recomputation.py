@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass
 
+from iotdb_cluster.cluster.maintenance import erased_cutoffs
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
@@ -20,6 +21,7 @@ from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.differences import RowDifferences, StepPolicy, compare_rows
+from iotdb_cluster.table_sql.views.joins import JoinedTable
 from iotdb_cluster.table_sql.views.scopes import EVERYTHING, GroupScope
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import UnfreezeWindows
@@ -139,7 +141,7 @@ class RangeRecomputer(SliceWriter):
         """Return the selected windows from which a cutoff has removed the first rows, unless only one is selected."""
         if not selected or self._is_one_window(selected):
             return ()
-        incomplete: list[Intervals] = []
+        incomplete = [await self._without_partners(joined, selected) for joined in self.reads.plan.joined]
         for cutoff in sorted(set(self._stored.by_path.values())):
             if self._lookback:
                 incomplete.append(await self._without_earlier_values(cutoff, selected))
@@ -149,6 +151,18 @@ class RangeRecomputer(SliceWriter):
             if is_cut and await self._lacks_first_rows(first, cutoff, last):
                 incomplete.append(((first, last),))
         return unite(incomplete)
+
+    async def _without_partners(self, joined: JoinedTable, selected: Intervals) -> Intervals:
+        """Return the selected windows for which expiry has erased rows of a joined table, unless these are back."""
+        if (erased_before := erased_cutoffs(self._node, joined.table).latest) <= self.windows.domain[0]:
+            return ()
+        end = self.windows.first_start_from(erased_before + joined.source.reach)
+        if not (affected := intersect([selected, ((self.first_unfrozen(), INT64_MAX),), ((INT64_MIN, end - 1),)])):
+            return ()
+        oldest = await self.reads.oldest_joined_time(joined, affected[0][0], affected[-1][1])
+        if oldest is None or oldest >= erased_before:
+            return affected
+        return subtract(affected, ((self.windows.bounds(oldest)[0], INT64_MAX),))
 
     async def _without_earlier_values(self, frozen_before: int, selected: Intervals) -> Intervals:
         """Return the selected windows into which erased values of HOLD may have lasted, unless their rows are back."""

@@ -8,7 +8,16 @@ from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.views import reference_copies
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.reference_copies import ReferenceCopy
-from tests.coordinator.views.support import DAY, HOUR, insert, refreshed, refuses, start_of_next_hour, status
+from tests.coordinator.views.support import (
+    DAY,
+    HOUR,
+    create_meters,
+    insert,
+    refreshed,
+    refuses,
+    start_of_next_hour,
+    status,
+)
 from tests.coordinator.views.test_groups import slow_down
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -199,6 +208,30 @@ def test_window_freezes_with_the_rows_of_any_source(trial: Trial, sql: SqlSessio
     insert(sql, [(old + 1, "a", 400)])
     assert refreshed(sql, "v") == [(old, "a", 2)]
     assert status(sql)["state"] == "INCOMPLETE"
+
+
+def test_erased_rows_of_a_joined_table_are_never_taken_for_missing_ones():
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=HOUR, ttl_grace_ms=0) as trial:
+        sql, now = create_meters(trial), start_of_next_hour(trial)
+        times = [now - hours * HOUR for hours in (9, 8, 2)]
+        readings = f"INSERT INTO sun (time, meter, wm2) VALUES {', '.join(f"({time}, 'a', 4)" for time in times)}"
+        sql("CREATE TABLE sun (meter TAG, wm2 DOUBLE)")
+        sql(readings)
+        insert(sql, [(time, "a", 80) for time in times])
+        query = HOURS.format(BY_WINDOW).replace("kw / wm2", "kw * coalesce(wm2, 0)")
+        rows = create(sql, query)
+        sql(f"ALTER TABLE sun SET PROPERTIES TTL={3 * HOUR}")
+        sql("FLUSH")
+        trial.until(lambda: trial.state().tables.get("plant", "v").derivation.expired.latest > times[1], 600_000)
+        trial.simulation.run_until(60_000)
+        sql("ALTER TABLE sun SET PROPERTIES TTL='INF'")
+        assert sql("SELECT count(*) FROM sun") == [(1,)]
+
+        assert "Skipped" in sql.message("REFRESH MATERIALIZED VIEW v WHERE time >= 0")
+        assert refreshed(sql, "v") == rows
+        sql(readings.replace("4)", "5)"))
+        sql("REFRESH MATERIALIZED VIEW v WHERE time >= 0")
+        assert [row[2] for row in refreshed(sql, "v")] == [400] * 3
 
 
 @pytest.mark.parametrize("query", [REVENUE, REVENUE.replace("m.meter, t.owner", "'all' AS site, t.owner")])
