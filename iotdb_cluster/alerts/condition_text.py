@@ -70,7 +70,7 @@ def text_of(words: Words, numeric: Collection[str] = ()) -> str:
     return f"({''.join(texts)})"
 
 
-def _outermost(words: Words, keywords: Collection[str]) -> list[int]:
+def outermost(words: Words, keywords: Collection[str]) -> list[int]:
     """Return the positions of these keywords outside parentheses and CASE. The AND of a BETWEEN does not count."""
     positions = []
     depth = 0
@@ -89,7 +89,7 @@ def _outermost(words: Words, keywords: Collection[str]) -> list[int]:
 
 def conjuncts(words: Words) -> list[Words]:
     """Return the parts that AND joins in a condition without an outer OR."""
-    cuts = _outermost(words, ("AND",))
+    cuts = outermost(words, ("AND",))
     return [words[first + 1 : stop] for first, stop in zip([-1, *cuts], [*cuts, len(words)], strict=True) if words]
 
 
@@ -101,13 +101,13 @@ def conjunction(parts: Sequence[Words]) -> list[Word]:
 def parsed(words: Words, *, is_negated: bool = False) -> Clause:
     """Return the structure of a condition, with each NOT moved down to the tests."""
     for keyword in ("OR", "AND"):
-        if cuts := _outermost(words, (keyword,)):
+        if cuts := outermost(words, (keyword,)):
             bounds = zip([-1, *cuts], [*cuts, len(words)], strict=True)
             parts = tuple(parsed(words[first + 1 : stop], is_negated=is_negated) for first, stop in bounds)
             return Clause(words, is_negated, parts, is_or=(keyword == "OR") != is_negated)
     if words and words[0].keyword == "NOT":
         return parsed(words[1:], is_negated=not is_negated)
-    if words and words[0].keyword == "(" and _outermost(words, (")",))[:1] == [len(words) - 1]:
+    if words and words[0].keyword == "(" and outermost(words, (")",))[:1] == [len(words) - 1]:
         return parsed(words[1:-1], is_negated=is_negated)
     return Clause(words, is_negated)
 
@@ -115,14 +115,14 @@ def parsed(words: Words, *, is_negated: bool = False) -> Clause:
 def comparisons(test: Clause) -> Iterator[Comparison]:
     """Yield the comparisons by size of which a single test needs one to hold."""
     words, is_negated = test.words, test.is_negated
-    if operators := _outermost(words, ("<", "<=", ">", ">=")):
+    if operators := outermost(words, ("<", "<=", ">", ">=")):
         left, right = words[: operators[0]], words[operators[0] + 1 :]
         is_greater = words[operators[0]].keyword.startswith(">") != is_negated
         yield Comparison(left, right) if is_greater else Comparison(right, left)
-    elif operators := _outermost(words, ("BETWEEN",)):
+    elif operators := outermost(words, ("BETWEEN",)):
         has_not = words[operators[0] - 1].keyword == "NOT"
         value, bounds = words[: operators[0] - has_not], words[operators[0] + 1 :]
-        for middle in _outermost(bounds, ("AND",)) if has_not != is_negated else ():
+        for middle in outermost(bounds, ("AND",)) if has_not != is_negated else ():
             yield Comparison(bounds[:middle], value)
             yield Comparison(value, bounds[middle + 1 :])
 
@@ -133,7 +133,7 @@ def names_in_calls(words: Words, functions: Collection[str]) -> set[str]:
     for position, word in enumerate(words):
         if word.keyword in functions and not word.name:
             rest = words[position + 1 :]
-            names |= {each.name for each in rest[: _outermost(rest, (")",))[0]]}
+            names |= {each.name for each in rest[: outermost(rest, (")",))[0]]}
     return names
 
 
@@ -145,7 +145,7 @@ def silence_of(words: Words) -> tuple[Words, Words] | None:
     end = next(position for position, word in enumerate(words) if word.keyword == ")")
     argument, rest = words[2:end], words[end + 1 :]
     is_field = len(argument) == 1 and bool(argument[0].name)
-    has_only_and = not rest or (rest[0].keyword == "AND" and len(rest) > 1 and not _outermost(rest, ("OR",)))
+    has_only_and = not rest or (rest[0].keyword == "AND" and len(rest) > 1 and not outermost(rest, ("OR",)))
     if calls != [0] or (argument and not is_field) or not has_only_and:
         raise semantic_error(SILENT_FORM)
     return argument, rest[1:]

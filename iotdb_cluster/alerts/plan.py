@@ -23,6 +23,7 @@ from iotdb_cluster.alerts.condition_text import (
     text_of,
     words_of,
 )
+from iotdb_cluster.alerts.extremes import extremes_test
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
@@ -66,6 +67,17 @@ class ConditionParts(NamedTuple):
     has_or: bool
 
 
+class Screen(NamedTuple):
+    """A `query` for the number of each device and its `extremes_test`, which may be exact.
+
+    Its `rows` have the numbers, the used labels, and the least and the greatest value of each field of numbers.
+    """
+
+    rows: Table
+    query: str
+    is_exact: bool
+
+
 @dataclass(frozen=True, slots=True)
 class AlertPlan:
     """The analyzed conditions of an alert. Every tag of its `source` has a name that queries can use.
@@ -74,8 +86,8 @@ class AlertPlan:
     NaN is no value. `used` are the columns that the conditions name, and `limits` the tags and attributes that they
     read as numbers. Episodes that were stored under another `rules_version` must be computed again.
 
-    `search` is a test of the rows that may give a reading which meets WHEN. The queries read the table
-    `rows`, which has the row numbers and the `used` columns. They return the number, and then:
+    `search` is a test of the rows that may give a reading which meets WHEN, and a `screen` may stand in for it.
+    The queries read the table `rows`, which has the row numbers and the `used` columns. They return the number, and:
 
     * `evaluation`: WHEN, whether that is null, UNTIL, and pairs of a value that can become the worst and how far it is
       beyond its limit. It is empty for a plain SILENT, which every reading meets.
@@ -97,6 +109,7 @@ class AlertPlan:
     rules_version: str
     rows: Table
     search: str
+    screen: Screen | None
     evaluation: str
     judgement: str
     schedule: str
@@ -327,6 +340,7 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
         rules_version=" schedule" if timed else " values" if has_new_rules and silence is None else "",
         rows=Table(INFORMATION_SCHEMA, definition.source.table, (number, *used)),
         search=_search(binder, when, fields, skip_nan) if silence is None else "",
+        screen=_screen(binder, when, definition.source.table, number, used, fields) if silence is None else None,
         evaluation=select(when_sql, f"{when_sql} IS NULL", until_sql, *worst) if when else "",
         judgement=select(may_meet, when_sql, f"{when_sql} IS NULL", until_sql, f"{until_sql} IS NULL", *missing_limits),
         schedule=select(f"{binder.sql(timed)} IS TRUE") if timed else "",
@@ -348,6 +362,30 @@ def _search(binder: _Binder, when: Words, fields: Sequence[TableColumn], skip_na
         has_nan = "".join(f" OR isnan({quote_name(field.name)})" for field in fields if field in skip_nan)
         test = f"({test} OR (({lacks_one}) AND ({has_one})){has_nan})"
     return test
+
+
+def _screen(
+    binder: _Binder,
+    when: Words,
+    name: str,
+    number: TableColumn,
+    used: Sequence[TableColumn],
+    fields: Sequence[TableColumn],
+) -> Screen | None:
+    """Return a test of each device's extremes, unless WHEN compares no field with a limit."""
+    source = binder.source
+    columns = [number, *(column for column in used if column.category in (Category.TAG, Category.ATTRIBUTE))]
+    extremes = {}
+    for field in (field for field in fields if field.type in NUMBERS):
+        least, greatest = (unused_name(f"{end} {field.id}", source.by_name) for end in ("least", "greatest"))
+        extremes[field.name] = least, greatest
+        for own in (least, greatest):
+            columns.append(TableColumn(own, field.type, Category.FIELD, -len(columns) - 1))
+    test = extremes_test(parsed(when), extremes, {column.name for column in (source.time, *fields)}, binder.numeric)
+    if not test.has_field or source.view is not None:
+        return None
+    query = f"SELECT {quote_name(number.name)}, {test.text} FROM {binder.relation}"
+    return Screen(Table(INFORMATION_SCHEMA, name, tuple(columns)), query, test.is_exact)
 
 
 def search_query(source: Table, name: str, tests: Sequence[str]) -> str:

@@ -115,7 +115,7 @@ class BacklogRunner:
             scope = GroupScope(await node.world.workers.run(self._labels.groups, backlog.selectors, pool=Pool.LONG))
             device_count = min(device_count, self._labels.guess_devices(backlog.selectors))
         # A shorter slice would mostly repeat the look-back of the previous one.
-        length = max(work.rule.delay, min(self._search.longest_range(device_count), self._slice_length))
+        length = max(work.rule.delay, min(self._search.longest_slice(device_count), self._slice_length))
         low, high = backlog.low, backlog.high
         first = await self._search.first_row_time(scope, low, high) if high - low >= length else low
         if first is not None and first - low > EMPTY_LENGTHS_MAX * length:

@@ -102,7 +102,7 @@ class AlertQueries:
         self._zone = zone
         self._text = text
         self._source = source
-        self._failing: set[str] = set()  # at most the three queries of a plan
+        self._failing: set[str] = set()  # at most the four queries of a plan
 
     def _call(self, text: str) -> StatementCall:
         self._session.require_open()

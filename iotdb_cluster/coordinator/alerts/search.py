@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 
 import numpy as np
 from msgspec import structs
@@ -17,6 +17,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.dated_attributes import NO_HISTORY, DatedAttributes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, DatedLabels, is_true
 from iotdb_cluster.coordinator.alerts.readings import edge_values, is_nan
+from iotdb_cluster.coordinator.alerts.screening import screened_devices
 from iotdb_cluster.coordinator.alerts.shared_searches import SearchRequest
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.query.requests import Needs, Steps
@@ -36,6 +37,8 @@ from iotdb_cluster.tables.scans.interface import (
 )
 
 DEVICE_SECONDS_MAX = 200_000_000  # of one query: its devices times the length of its time range
+SCREENED_S_MIN = tunable(600, tests=(0,))  # a shorter range has few summaries
+SCREENED_LENGTHS = 16  # of such queries in one screening
 WINDOWS_MAX = tunable(4_096, tests=(3,))  # of a search for silence; with more, reading the rows costs less
 CELLS_MAX = 16_000_000  # of that search: its devices times its windows
 
@@ -50,12 +53,17 @@ class DeviceSearch:
         self._source = plan.source
         self._tag_names = {tag.name for tag in plan.source.tags}
         self._has_failed = False  # the condition, for some row
+        self._is_screening = plan.screen is not None  # until it leaves too many devices in doubt
 
     def longest_range(self, device_count: int) -> int:
         """Return the length of the longest time range that one query should search for so many devices."""
         return PER_SECOND[self._queries.node.settings.timestamp_precision] * (
             DEVICE_SECONDS_MAX // max(device_count, 1) + 1
         )
+
+    def longest_slice(self, device_count: int) -> int:
+        """Return the same for a slice of the past. Each slice decodes the pages of its devices again."""
+        return self.longest_range(device_count) * (SCREENED_LENGTHS if self._is_screening else 1)
 
     async def device_count(self) -> int:
         source = self._source
@@ -80,13 +88,35 @@ class DeviceSearch:
         if self._plan.is_silence:
             return await self._falling_silent(rules, scope, low, high)
         names: set[str] = set()
-        length = self.longest_range(device_count)
+        length = self.longest_slice(device_count)
+        async for first, last in self._ranges(scope, low, high, length):
+            if (screened := await self._screened(scope, first, last)) is not None:
+                names |= screened
+                continue
+            async for bounds in self._ranges(scope, first, last, self.longest_range(device_count)):
+                names |= await self._meeting(scope, *bounds)
+        return names
+
+    async def _ranges(self, scope: GroupScope, low: int, high: int, length: int) -> AsyncIterator[tuple[int, int]]:
+        """Yield ranges of less than twice a length that have all rows in [low, high]."""
         first: int | None = low if high - low < 2 * length else await self.first_row_time(scope, low, high)
         while first is not None:
             last = high if high - first < 2 * length else first + length
-            names |= await self._meeting(scope, first, last)
+            yield first, last
             first = await self.first_row_time(scope, last + 1, high) if last < high else None
-        return names
+
+    async def _dated_labels(self, low: int, high: int) -> DatedLabels:
+        return DatedLabels(NO_HISTORY if self._dates is None else await self._dates.for_search(low, high), low, high)
+
+    async def _screened(self, scope: GroupScope, low: int, high: int) -> set[str] | None:
+        """Return the result of `_meeting` from summaries, or None if the rows must be searched."""
+        is_long = high - low >= SCREENED_S_MIN * PER_SECOND[self._queries.node.settings.timestamp_precision]
+        if self._plan.screen is None or not (self._is_screening and is_long):
+            return None
+        dated = await self._dated_labels(low, high)
+        names = await screened_devices(self._queries, self._plan, self._plan.screen, scope, dated)
+        self._is_screening = names is not None or not scope.is_all
+        return None if names is None else names | dated.changing
 
     async def _meeting(self, scope: GroupScope, low: int, high: int) -> set[str]:
         """Return the devices that may meet WHEN in a time range: all of them, if it fails for some row."""
@@ -95,7 +125,7 @@ class DeviceSearch:
             devices = yield from self._devices(reader, low, high)
             return all_names(devices)
 
-        dated = DatedLabels(NO_HISTORY if self._dates is None else await self._dates.for_search(low, high), low, high)
+        dated = await self._dated_labels(low, high)
         try:
             query = search_query(self._source, self._plan.rows.name, [self._plan.search])
             names = await self._queries.select(query, self._source, scope, (low, high), self._names, dated)
