@@ -16,6 +16,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.tables.attributes import AttributeValues, AttributeWriter, DatedWrite
+from iotdb_cluster.coordinator.tables.writer import INLINE_ROWS_MAX
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 CACHE_BYTES_MAX = 32 * MIB
 DEVICE_BYTES = 200  # of a cached device and attribute
 DEVICES_PER_STEP = tunable(5_000, tests=(1,))  # whose new values are dated together
-INLINE_ROWS_MAX = 50_000
 
 type StoredAttributes = dict[str, dict[str, str]]  # by device and key
 
@@ -97,7 +97,7 @@ class HistoryWriter:
             return _Undated()
         catalog, workers = self._services.catalog, self._node.world.workers
         storage, lookup_count = catalog.table_storage(table.storage_path), catalog.lookup_count
-        cost = max(len(carried.times) / INLINE_ROWS_MAX, len(carried.names) / INLINE_ITEMS_MAX)
+        cost = len(carried.times) / INLINE_ROWS_MAX
         checked = self._checked.get(storage.id) or _Checked()
 
         def compare() -> tuple[LastValues, bool]:
@@ -111,7 +111,7 @@ class HistoryWriter:
         version, stored = await self._stored(table, {device for key in keys for device in values[key]}, deadline)
         if version != checked.version:
             checked = _Checked(version)
-        doubtful = {}
+        doubtful, cost = {}, max(cost, len(carried.names) / INLINE_ITEMS_MAX)
         for key in keys:
             since, doubtful[key] = await run_by_cost(workers, cost, _divide, carried, key, values[key], stored)
             checked.add(key, since)

@@ -7,8 +7,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, pick
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, pick, text_words
 from iotdb_cluster.common.errors import InvariantViolation
+
+WORDS_BYTES_MAX = 32  # values up to this length are compared as 64-bit words
 
 type LastValues = dict[str, dict[str, bytes]]  # by attribute key and device
 
@@ -51,15 +53,17 @@ class CarriedAttributes(NamedTuple):
         column, rows = self.columns[key], self.rows_with(key)
         if not isinstance(texts := column.values, TextColumn):
             raise InvariantViolation("the values of an attribute are not texts")
-        own = texts if column.valid is None else texts[rows]
-        if not len(own) or (own.packed() == own[0] * len(own) and (own.lengths == len(own[0])).all()):
-            return set()
-        numbers = self.numbers[rows]
-        last = texts[self._last_rows(rows)[numbers]]
-        if own.packed() == last.packed() and np.array_equal(own.lengths, last.lengths):
-            return set()
-        differs = np.array(own.tolist(), object) != np.array(last.tolist(), object)
-        return set(pick(self.names, np.unique(numbers[differs])))
+        own, numbers = (texts, self.numbers) if column.valid is None else (texts[rows], self.numbers[rows])
+        examples = np.zeros(len(self.names), np.int64)
+        examples[numbers] = np.arange(len(rows))  # any row of each device
+        examples, lengths = examples.take(numbers), own.lengths
+        differs = lengths != lengths.take(examples)
+        if (longest := int(lengths.max(initial=0))) <= WORDS_BYTES_MAX:
+            for word in text_words(own, longest) if longest else ():
+                differs |= word != word.take(examples)
+        elif own.packed() != (others := own[examples]).packed():
+            differs |= np.array(own.tolist(), object) != np.array(others.tolist(), object)
+        return set(pick(self.names, np.unique(numbers[differs]))) if differs.any() else set()
 
     def first_times(self, key: str) -> dict[str, int]:
         """Return the earliest time at which each device has a value of an attribute."""

@@ -115,6 +115,15 @@ def test_a_first_value_applies_backward_and_a_silence_tests_the_present_one(room
     assert rooms.starts() == [1, 2, 3, 6]
 
 
+@pytest.mark.parametrize("zeros", [0, 9, 40])
+def test_values_within_a_write_count_although_its_last_is_the_present_one(rooms: Rooms, zeros: int) -> None:
+    low, high = (f"{'0' * zeros}{digit}" for digit in "18")
+    for hour in (8, 9, 10, 11):
+        rooms.send((hour, high, 5))
+    rooms.send((12, high, 5), (13, None, 5), (14, low, 5), (15, high, 5))
+    assert rooms.starts() == [6, 14]
+
+
 def test_tablets_lines_and_messages_date_their_values() -> None:
     with AlertTrial() as trial:
         fleet = Fleet(trial, "rule")

@@ -50,7 +50,7 @@ def trial() -> Iterator[AlertTrial]:
         ("temp > 37", True),
         ("2 >= temp", True),
         ("NOT temp <= max_temp + 1", True),
-        ("temp NOT BETWEEN 1 AND max_temp", True),
+        ("temp NOT BETWEEN -1 AND max_temp + 1", True),
         ("NOT (load BETWEEN 2 AND 39) AND site = 'north'", True),
         ("temp > 38 OR load > 40 OR unit = 'u20'", True),
         ("temp > 36 AND load < 3", True),
