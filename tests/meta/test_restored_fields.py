@@ -78,12 +78,13 @@ RESTORED = {
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
     "list_path ignored",
-    "TableCatalog": "_databases _tables _by_spelling",
+    "TableCatalog": "_databases _tables _by_spelling _histories",
     "Database": "name ttl_ms policies",
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from derivation query earlier_labels",
+    "line_source keeps_backslashes imported_from derivation query earlier_labels kind history_source",
+    "HistorySource": "table_id attribute_ids",
     "EarlierLabel": "name spelling column_id",
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
@@ -170,6 +171,8 @@ TABLE_CHANGES = (
     changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
     changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),
     *[changes.DefineView("plant", "saved", (FIELD,), SAVED_QUERY, None, False, True)] * 2,
+    changes.CreateTable("plant", "rooms", (TableColumn("max_temp", ClientType.STRING, Category.ATTRIBUTE),)),
+    changes.DefineHistory("plant", 6, (1,), "rooms_history"),
 )
 MQTT_RULE = MqttRule(
     "plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1, "c", ("tele/x",)
@@ -407,7 +410,7 @@ def test_dropping_all_databases_abandons_a_restore() -> None:
     for group in target.databases(dropping=True, hidden=True):
         apply(target, commands.FinishDrop(group.id))
         states.append(target.restoring)
-    assert states == [True, True, True, True, False]
+    assert states == [True] * 6 + [False]
 
 
 @pytest.mark.parametrize(
