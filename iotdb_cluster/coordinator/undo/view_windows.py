@@ -200,7 +200,9 @@ class UndoneWindows:
             return ()
         listed = intersect([self._missed(), changed, ((INT64_MIN, end - 1),)])
         # The trackers take restored rows for late ones. An earlier gap can have other causes, so it is tested.
-        doubtful = await self._run(self._windows.covering, intersect([listed, earlier_gaps]))
+        # So can any gap of a view with joins, because one fact that was written meanwhile reaches many windows.
+        others = ALL_TIME if self._writer.reads.plan.joined else earlier_gaps
+        doubtful = await self._run(self._windows.covering, intersect([listed, others]))
         return unite([subtract(listed, doubtful), await self._writer.equal_windows(doubtful)])
 
     async def _compute(self, cells: _Cells, obstacles: Sequence[_Obstacle], wrong: Intervals) -> Intervals:

@@ -298,6 +298,18 @@ def test_fact_between_a_claim_and_the_first_copy_is_a_gap(
     assert status(sql)["state"] == "INCOMPLETE"
 
 
+def test_undo_keeps_the_gap_of_another_fact(trial: Trial, sql: SqlSession):
+    insert(sql, [(start_of_next_hour(trial) - age * DAY, "a", 10) for age in (0, 20)])
+    sql("INSERT INTO models (meter, rated) VALUES ('a', 20), ('b', 20)")
+    create(sql, LOAD)
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={10 * DAY}")
+    sql("DELETE FROM models WHERE meter = 'b'")
+    sql("INSERT INTO models (meter, rated) VALUES ('a', 40)")
+    sql("UNDO 1")
+    assert [row[2] for row in refreshed(sql, "v")] == [0.5, 0.25]
+    assert status(sql)["state"] == "INCOMPLETE"
+
+
 def test_joined_table_is_bound_by_id_and_a_drop_stops_the_view(sql: SqlSession):
     insert(sql, [(0, "a", 10)])
     sql("INSERT INTO models (meter, rated) VALUES ('a', 20)")
