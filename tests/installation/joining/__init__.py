@@ -1,0 +1,1 @@
+"""Generated views with joins and window functions, and histories that change all of their sources."""
