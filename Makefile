@@ -160,9 +160,9 @@ sim: env         ## deterministic simulation of nodes, clients and faults: SEED=
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m tests.simulator --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
-sim-installation: env ## a whole installation against one model: 400 seeds; SEEDS=m or MINUTES=m, START=n JOBS=2 NODES=3; PROCESSES=1 real nodes
+sim-installation: env ## a whole installation against one model: 450 seeds; SEEDS=m or MINUTES=m, START=n JOBS=2 NODES=3; PROCESSES=1 real nodes
 	$(PY) -m tests.installation --pairs $(if $(PROCESSES),--processes,--reduce) --jobs $(JOBS) --seed $(START) \
-		$(if $(MINUTES),--minutes $(MINUTES),--seeds $(or $(SEEDS),400)) $(if $(NODES),--nodes $(NODES))
+		$(if $(MINUTES),--minutes $(MINUTES),--seeds $(or $(SEEDS),450)) $(if $(NODES),--nodes $(NODES))
 
 sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(PY) -m tests.installation --preset links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from tests.installation.installation import Installation
+from tests.installation.joined_views import check_sent_views
 from tests.installation.model import ABSENT, Row, States, Violation, check_rows
 from tests.installation.readers import Reader
 from tests.installation.reference_checks import check_sent_references
@@ -31,6 +32,7 @@ async def check_center(installation: Installation, rng: Random) -> None:
         side = defined.side_tables.get(name, SideRows(0))
         await check_copy(name, list(side.live.values()), side.expired, {})
     await check_sent_references(installation, reader)
+    await check_sent_views(installation)
 
     if not model.has_view_break:
         for name, view in defined.views.items():

@@ -13,6 +13,7 @@ from tests.installation.cluster import Cluster
 from tests.installation.definition_checks import check_definitions
 from tests.installation.growth import CREATE_GROWTH_VIEW, expected_growth
 from tests.installation.installation import Installation
+from tests.installation.joined_views import check_joined_views, drop_joined_views
 from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
 from tests.installation.queries import ALL_ROWS
@@ -78,6 +79,7 @@ async def check_edge(installation: Installation, rng: Random) -> None:
 
     await _check_side_tables(installation, rng)
     await check_references(rng, Reader("the operator", edge), "cold", defined, rows)
+    await check_joined_views(installation)
     await check_gaps(installation)
     await check_definitions(installation)
 
@@ -165,6 +167,7 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
             "the removal of the link's trackers",
             lambda: not any(replica.data.links.trackers for replicas in groups for replica in replicas.values()),
         )
+    await drop_joined_views(installation)
     for name in list(installation.defined.side_tables):
         await SideTable(installation, name, rng).drop()
     for name in installation.defined.references.tables:

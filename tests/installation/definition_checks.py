@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from tests.installation.grants import listed_grants
 from tests.installation.histories import SUFFIX
 from tests.installation.installation import Installation
+from tests.installation.joining.park import PREFIX
 from tests.installation.model import Violation
 from tests.installation.queries import ALL_ROWS
 from tests.installation.sessions import Sessions
@@ -60,7 +61,11 @@ async def check_database_definition(edge: Sessions, database: str, defined: Defi
 
     def is_modelled(name: str) -> bool:
         is_history = name == table.partition(".")[2] + SUFFIX
-        return not is_history and name.partition("_")[0] not in (*defined.side_tables, *defined.references.tables)
+        return not is_history and name.partition("_")[0] not in (
+            PREFIX,
+            *defined.side_tables,
+            *defined.references.tables,
+        )
 
     table = defined.names_in(database)["table"]
     expected = {table.partition(".")[2]: defined.ttl_ms, "saved": None} | dict.fromkeys(defined.alerts)

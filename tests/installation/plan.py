@@ -17,7 +17,7 @@ from tests.installation.subjects import Subject
 ROUNDS = 4
 TOUR_PARTS = 4  # each has its own forms
 STEPS_PER_ROUND = (3, 5)
-SERIES_SEEDS = 400  # seeds 1 to 400 have all pairs of steps, and so have 401 to 800
+SERIES_SEEDS = 450  # seeds 1 to 450 have all pairs of steps, and so have 451 to 900
 NEW_PAIR_FACTOR = 12  # makes a step more likely for each pair that it adds to its series
 
 

@@ -8,6 +8,7 @@ from tests.installation.alerts import AlertModel
 from tests.installation.copies import CopyModel
 from tests.installation.firmware import Rule
 from tests.installation.grants import AccessModel
+from tests.installation.joining.park import Park
 from tests.installation.model import Insert, Key, Row, States
 from tests.installation.queries import Condition, Result
 from tests.installation.references import References
@@ -53,6 +54,8 @@ class Definitions:
     secret_name: str = ""
     side_tables: dict[str, SideRows] = field(default_factory=dict)
     references: References = field(default_factory=References)
+    has_priced_view: bool = False
+    park: Park | None = None
     documents: Result = field(default_factory=list)
 
     @property

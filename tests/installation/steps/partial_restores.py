@@ -13,6 +13,7 @@ from tests.installation.definition_checks import check_database_definition, chec
 from tests.installation.grants import ANY
 from tests.installation.histories import SUFFIX, checked_attributes
 from tests.installation.installation import Installation
+from tests.installation.joined_views import check_restored_views, drop_priced_view
 from tests.installation.model import ABSENT, Violation, check_rows
 from tests.installation.readers import Reader, check_changing_rows, check_groups
 from tests.installation.reference_checks import check_references
@@ -59,6 +60,7 @@ async def _copy_database(installation: Installation, rng: Random, backup: Backup
     await check_episodes(installation, "rescued", defined, rows)
     await check_database(installation, rng, reader, "rescued", defined, rows)
     await check_references(rng, reader, "rescued", defined, rows)
+    await check_restored_views(installation, reader, "rescued", defined, rows)
     if pumps := defined.side_tables.get("pumps"):
         states = {key: {row} for key, row in pumps.live.items()}
         check_rows(reader.name, await reader.rows(FIRST_NAMES | {"table": "rescued.pumps"}), states)
@@ -173,6 +175,7 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
 
     await installation.replay()
     await define_saved_query(installation)
+    await drop_priced_view(installation)  # it has stopped too; the next check creates it again
     for name, groups in stored.items():
         await _resume_view(installation, name, groups)
     for name in installation.defined.alerts:
