@@ -172,7 +172,10 @@ PARTS = {part.__name__: part for part in (park, decade, fleet, register)}
 
 @contextmanager
 def fresh_node(figures: dict[str, tuple[float, float]]) -> Iterator[Node]:
-    with this_server(1, replication=1, node_memory_mb=NODE_MB) as server, closing(TabletClient(server, "grid")) as client:
+    with (
+        this_server(1, replication=1, node_memory_mb=NODE_MB) as server,
+        closing(TabletClient(server, "grid")) as client,
+    ):
         yield Node(client, server.pids[0], figures)
 
 

@@ -6,7 +6,17 @@ from operator import add, eq, ge, gt, le, mul, ne, sub
 from random import Random
 from statistics import fmean, median
 
-from tests.installation.joining.queries import Comparison, Group, Join, Query, Term, aggregate, column, of_values, strict
+from tests.installation.joining.queries import (
+    Comparison,
+    Group,
+    Join,
+    Query,
+    Term,
+    aggregate,
+    column,
+    of_values,
+    strict,
+)
 from tests.installation.joining.tables import Kind, Table, Tables, Windows
 
 BERLIN, KOLKATA = Windows(24, "Europe/Berlin"), Windows(24, "Asia/Kolkata")
