@@ -637,7 +637,7 @@ def test_the_edge_says_that_the_center_has_dropped_the_database(pair: LinkedClus
 
 def test_a_later_version_is_answered_with_this_one_and_garbage_is_refused(pair: LinkedClusters) -> None:
     pair.accept_new_edge()
-    hello = msgspec.msgpack.encode([1, 7, "new edge", None, "token", "ms", False, "a later field"])
+    hello = msgspec.msgpack.encode([1, 7, "new edge", None, "token", "ms", False, False, "a later field"])
     assert respond(pair, b"\x01" + hello).version == messages.VERSION
     for body in (b"", b"\x07" + hello, b"\x01\xc1", b"\x01" + b"\x91" * 100_000):
         assert respond(pair, body).reason is messages.Reason.INCOMPATIBLE
