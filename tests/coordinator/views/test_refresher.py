@@ -102,6 +102,7 @@ class StepView(MemoryView):
             counters=None,
             is_window_local=False,
             has_counter_function=False,
+            joined=(),
         )
         self.meters = METERS
         self.groups = Groups(node)
