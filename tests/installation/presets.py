@@ -106,9 +106,9 @@ PRESETS = {
         {"center_nodes": (1,)},
     ),
     "joins": Preset(
-        "change_joined_tables change_references",
-        """backfill update delete_device rename_column rename_table shorten_ttl mistype_ttl undo_correction undo_drop
-        back_up restore_copy restore_cluster roll_back_edge crash power_cut move_slot resize cut_line""",
+        "change_joined_tables change_references undo_drop restore_copy restore_cluster roll_back_edge",
+        """backfill update delete_device rename_column rename_table shorten_ttl mistype_ttl undo_correction
+        crash power_cut move_slot resize cut_line""",
         {"has_tiny_views": (False, True), "center_nodes": (1,)},
     ),
 }
