@@ -210,6 +210,17 @@ def test_window_freezes_with_the_rows_of_any_source(trial: Trial, sql: SqlSessio
     assert status(sql)["state"] == "INCOMPLETE"
 
 
+def test_window_freezes_with_the_earlier_rows_that_it_joins(trial: Trial, sql: SqlSession):
+    old = start_of_next_hour(trial) - 5 * HOUR
+    insert(sql, [(old, "a", 80)])
+    sql(f"INSERT INTO sun (time, meter, wm2) VALUES ({old - 50 * MINUTE}, 'a', 40)")
+    query = HOURS.format("ASOF (TOLERANCE 1h) JOIN sun s ON s.meter = m.meter AND m.time >= s.time")
+    assert create(sql, query) == [(old, "a", 2)]
+    sql(f"ALTER TABLE sun SET PROPERTIES TTL={6 * HOUR}")  # hides the joined row, but not the start of the window
+    insert(sql, [(old + 1, "a", 400)])
+    assert refreshed(sql, "v") == [(old, "a", 2)]
+
+
 def test_erased_rows_of_a_joined_table_are_never_taken_for_missing_ones():
     with Trial(1, nodes=1, replication=1, partition_interval_ms=HOUR, ttl_grace_ms=0) as trial:
         sql, now = create_meters(trial), start_of_next_hour(trial)
