@@ -108,6 +108,7 @@ class _Steps:
         enough = self._writer.acknowledged + 2 * self._options.log_entries
         self._writer.pause_s = 0
         _wait_until(lambda: self._writer.acknowledged >= enough, "the writes have not ended")
+        self._writer.pause_s = WRITE_PAUSE_S
 
         def needs_snapshot() -> bool:
             leaders = (replica for replica in installation.replicas() if replica.role == "leader")
@@ -115,7 +116,6 @@ class _Steps:
             return any(leader.group in missed and leader.first > commits[leader.group] + 1 for leader in leaders)
 
         _wait_until(needs_snapshot, "no leader has shortened its log")
-        self._writer.pause_s = WRITE_PAUSE_S
         self._start(absent)
         return elections
 
