@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.common.columns import positions_by_key
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, bounded, intersect, subtract, unite
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.views.changes import ViewChanges
@@ -50,7 +51,7 @@ class _Side:
         self.joined, self.copy = joined, copy
         self._earlier = earlier
         self._labels = ViewLabels.of_devices(joined.table)
-        used = dict(joined.source.columns).values()
+        used = joined.source.column_ids
         attributes = tuple(attribute_key(column) for column in joined.table.attributes if column.id in used)
         width, origin = grid
         if joined.lasts:  # from the end of a whole window, each row would reach the next one
@@ -102,8 +103,7 @@ def _by_period(differences: FactDifferences) -> Iterator[np.ndarray]:
     periods, numbers = np.unique(columns, axis=0, return_inverse=True)
     if len(periods) > PERIODS_MAX:
         numbers = differences.is_new.astype(np.int64)
-    order = np.argsort(numbers, kind="stable")
-    yield from filter(len, np.split(order, np.flatnonzero(np.diff(numbers[order])) + 1))
+    yield from (rows for _, rows in positions_by_key(numbers))
 
 
 class JoinedChanges:

@@ -82,6 +82,10 @@ class LabelChoice:
             choice |= LabelChoice({tuple(kept): frozenset(map(SEPARATOR.join, projected))})
         return choice
 
+    def by_some_labels(self, labels: Collection[int]) -> LabelChoice:
+        """Return a choice that encloses this one, and tests only some labels."""
+        return self.renamed({label: label for label in labels})
+
     def may_meet(self, other: LabelChoice) -> bool:
         """Return False only if no device can be in both sets."""
         for (labels, keys), (other_labels, other_keys) in product(self.keys.items(), other.keys.items()):
@@ -148,7 +152,7 @@ class GroupScope:
 
     def by_some_labels(self, labels: Collection[int]) -> GroupScope:
         """Return a scope that encloses this one, and tests only some of the labels that are keys."""
-        return GroupScope(self.chosen.renamed({label: label for label in labels}))
+        return GroupScope(self.chosen.by_some_labels(labels))
 
     def may_overlap(self, other: GroupScope) -> bool:
         return (self.stop is None or other.first < self.stop) and (other.stop is None or self.first < other.stop)
@@ -182,7 +186,7 @@ class ViewLabels:
 
     def groups_of(self, devices: LabelChoice) -> LabelChoice:
         """Return the groups that some devices of the source can belong to."""
-        return devices.renamed({label: label for label in self.keys})
+        return devices.by_some_labels(self.keys)
 
     def selectors_of(self, devices: LabelChoice) -> set[str] | None:
         """Return selectors of the view's devices to which some devices of the source contribute, or None for all."""
