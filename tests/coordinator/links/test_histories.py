@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from iotdb_cluster.common.link_records import Link, LinkedTable
-from iotdb_cluster.coordinator.links.histories import history_of, source_tables, view_sources
+from iotdb_cluster.coordinator.links.histories import history_of, view_sources
 from iotdb_cluster.coordinator.links.linked_table import tracked_table
 from iotdb_cluster.tables.catalog import Table, TreeSource
 from tests.support.simulated_cluster import Trial
@@ -39,8 +39,8 @@ def test_each_statement_affects_exactly_the_tables_that_depend_on_it() -> None:
             }
 
         state = trial.state()
-        chains = [[item.name for item in source_tables(state, state.tables.get("plant", name))] for name in NAMES]
-        assert chains == [[], ["meters"], ["hourly", "meters"], [], ["grid"]]
+        chains = [[item.name for item in state.tables.tables_below(state.tables.get("plant", name))] for name in NAMES]
+        assert chains == [[], ["meters"], ["meters", "hourly"], [], ["grid"]]
         assert [tracked.is_buffered for tracked, _ in facts().values()] == [name != "grid" for name in NAMES]
 
         # Each statement has the tables whose rows must be compared, and the views that may have lost rows.
