@@ -46,6 +46,7 @@ from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.coordinator.corrections.findings import corrections_of
 from iotdb_cluster.coordinator.mqtt.backup_notices import replay_notice
+from iotdb_cluster.coordinator.tables.view_waiting import refresh_freezing_views
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.group import DataGroup
@@ -170,6 +171,8 @@ class Capturer:
         With `local_replicas`, the groups of which this node has a replica are copied from it, not from their leaders.
         `preferred_sources` has the nodes to copy from even if they are followers, by group.
         """
+        await self._state_at_rest()
+        await refresh_freezing_views(self._node)
         sources = preferred_sources or {}
         node, taken_ms = self._node, self._node.world.clock.wall_ms()
         async with AsyncExitStack() as pinned:

@@ -113,13 +113,6 @@ async def shorten_ttl(operator: Operator, rng: Random) -> None:
         await operator.edge.nodetool("erase-expired")
 
 
-async def _back_up(operator: Operator) -> None:
-    """Take a backup whose views may lag behind. It lacks the gaps that no refresh has found yet, so there are none."""
-    if any(view.frozen for view in operator.park.views.values()):
-        await operator.refresh_all()
-    await operator.edge.job("backup")
-
-
 async def _restore(operator: Operator, rng: Random, repeated: str, **selection: object) -> None:
     edge = operator.edge
     listed = await edge.nodetool("backups", edge.cluster.members[0], repository=edge.cluster.repository)
@@ -154,7 +147,7 @@ async def restore_source(operator: Operator, rng: Random) -> None:
 async def move_to_copy(operator: Operator, rng: Random) -> None:
     """Restore the database under another name, and continue there. Only a view of the tree does not resume."""
     park = operator.park
-    await _back_up(operator)
+    await operator.edge.job("backup")
     await _restore(operator, rng, "exists", database=park.database, new_database=f"{park.database}2")
     await operator.execute(f"DROP DATABASE IF EXISTS {park.database}")
     park.database += "2"
@@ -166,7 +159,7 @@ async def move_to_copy(operator: Operator, rng: Random) -> None:
 async def restore_cluster(operator: Operator, rng: Random) -> None:
     """Lose all nodes and some changes, and restore a backup."""
     edge = operator.edge
-    await _back_up(operator)
+    await operator.edge.job("backup")
     saved = deepcopy(operator.park)
     await writes.send_rows(operator, rng, rng.choice(operator.park.sources))
     for node in edge.cluster.members:
