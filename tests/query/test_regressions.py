@@ -75,3 +75,20 @@ def test_is_null_sees_rows_from_the_other_series_of_an_aggregation(database: Nai
     plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.respond)
     result = drive(plan.fetch(10), database.respond)
     assert result.columns[0].tolist() == [1 if more else 0]
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "time < 1 + 1ms",
+        "time < 60002 - 1m",
+        "1s - 999 + 1ms > time",
+        "time + 1m < 60002",
+        "1m + time < 60002",
+        "time between 1000 - 1s and 0 + 1ms",
+    ],
+)
+def test_a_duration_beside_a_time_is_not_a_series(database: NaiveDatabase, condition: str) -> None:
+    statement = parse(f"SELECT i FROM root.a.d1 WHERE {condition}", ParseContext(), CURRENT_DIALECT)
+    plan = drive(prepare(statement, QueryContext(dialect=V1_0)), database.respond)
+    assert drive(plan.fetch(10), database.respond).times.tolist() == [0, 1]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeIs
 
 from lark.lexer import Token
 
@@ -41,10 +41,19 @@ from iotdb_cluster.sql.names import IDENTIFIER, node_of, unquote
 from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise_syntax_error, require_root
 from iotdb_cluster.sql.rules.legacy_select import finish_legacy_select, with_continuous_targets
 from iotdb_cluster.sql.source import SOURCE
-from iotdb_cluster.sql.times import duration_of, int64_of, is_duration, remainder_of, semantic_error, time_of
+from iotdb_cluster.sql.times import (
+    duration_of,
+    int64_of,
+    integer_of,
+    is_duration,
+    remainder_of,
+    semantic_error,
+    time_of,
+)
 
 _OPERATORS = {"EQ": "=", "NE": "!=", "LT": "<", "LE": "<=", "GT": ">", "GE": ">=", "AND": "&", "OR": "|"}
 _OPERATORS |= {"PLUS": "+", "MINUS": "-", "STAR": "*", "DIV": "/", "MOD": "%"}
+_COMPARISONS = frozenset(("=", "!=", "<", "<=", ">", ">="))
 
 
 def _duration(word: Any) -> Duration:
@@ -69,6 +78,50 @@ def _number(constant: Expression) -> float:
     if not isinstance(constant, Constant) or constant.kind is not ConstantKind.NUMBER:
         raise_syntax_error()
     return float(constant.text)
+
+
+def _is_sum(expression: Expression) -> TypeIs[Binary]:
+    return isinstance(expression, Binary) and expression.op in ("+", "-")
+
+
+def _has_time(expression: Expression) -> bool:
+    """Return whether an expression is the time column, or a sum that has it."""
+    while _is_sum(expression) and not isinstance(expression.right, TimeOperand):
+        expression = expression.left
+    return isinstance(expression, TimeOperand) or _is_sum(expression)
+
+
+def _with_durations(expression: Expression) -> Expression:
+    """Return a sum in which words such as `1m` are durations instead of series, and added up where possible."""
+    terms: list[tuple[str, Expression]] = []
+    first = expression
+    while _is_sum(first):
+        terms.append((first.op, first.right))
+        first = first.left
+    if not any(map(_is_duration_word, (first, *(term for _, term in terms)))) or not terms:
+        return expression
+    total = _as_duration(first)
+    for op, term in reversed(terms):
+        right = _as_duration(term)
+        if _is_timestamp(total) and _is_timestamp(right):
+            time = timestamp_of(total) + (timestamp_of(right) if op == "+" else -timestamp_of(right))
+            total = Constant(ConstantKind.TIME, str(int64_of(str(time))))
+        else:
+            total = Binary(op, total, right)
+    return total
+
+
+def _is_duration_word(term: Expression) -> TypeIs[Path]:
+    return isinstance(term, Path) and is_duration(term.text)
+
+
+def _as_duration(term: Expression) -> Expression:
+    return Constant(ConstantKind.NUMBER, str(_duration(term.text).total)) if _is_duration_word(term) else term
+
+
+def _is_timestamp(term: Expression) -> bool:
+    kinds = ConstantKind.NUMBER, ConstantKind.TIME
+    return isinstance(term, Constant) and term.kind in kinds and integer_of(term.text) is not None
 
 
 class ExpressionRules:
@@ -118,6 +171,8 @@ class ExpressionRules:
             shift = _duration(right.text).total
             time = timestamp_of(left) + (shift if op == "+" else -shift)
             return Constant(ConstantKind.TIME, str(int64_of(str(time))))
+        if op in _COMPARISONS and (_has_time(left) or _has_time(right)):
+            return Binary(op, _with_durations(left), _with_durations(right))
         return extend_chain(op, left, right) if op in "&|" else Binary(op, left, right)
 
     def not_(self) -> bool:
@@ -135,6 +190,8 @@ class ExpressionRules:
     def between(self, child: Expression, *rest: Any) -> Between:
         negated = rest[0] is True
         low, _, high = rest[negated:]
+        if _has_time(child):
+            child, low, high = map(_with_durations, (child, low, high))
         return Between(child, low, high, negated)
 
     def like(self, child: Expression, *rest: Any) -> Match:
