@@ -75,7 +75,8 @@ async def tags_of_view(
             return tags_of(own.condition_in(table.id))
 
         tested = tested_in(source)
-        if not grant.scope.table and any(tested_in(table) != tested for table in joined):
+        namesakes = (table for table in joined if any(tag.name in tested for tag in table.tags))
+        if not grant.scope.table and any(tested_in(table) != tested for table in namesakes):
             return ("",) * len(tested)  # after a rename, equal names in the join are not the same tag for this grant
         names = list(map(name_in_view, tags_of(grant.condition), tested))
         return None if None in names else tuple(name or "" for name in names)

@@ -130,7 +130,8 @@ class RollupStatements:
         change = changes.DefineDerivedTable(database, name, plan.columns, derivation, *options, may_add_fields=True)
         copies = {plan.source.tags[tag].name: plan.columns[index].name for tag, index in plan.tag_columns.items()}
         joined = [item.table for item in plan.joined]
-        inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies, joined)
+        state = node.meta.state
+        inherited = await tags_of_view(state, statement.table, plan.source, copies, joined) if is_effective else ()
         earlier_views = node.meta.state.tables.derived_tables()
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)

@@ -137,6 +137,20 @@ def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: S
     assert (values(acme, "hourly"), acme.code("TABLE by_unit")) == ([1, 2], DENIED)
 
 
+def test_a_joined_view_can_be_defined_again_after_a_tag_was_renamed(root: SqlSession, acme: SqlSession) -> None:
+    query = (
+        "SELECT date_bin(1h, time) AS time, r.{}, max(v * factor) AS v FROM rooms r JOIN units u ON r.unit = u.unit "
+        "GROUP BY 1, 2"
+    )
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    root("CREATE REFERENCE TABLE units (unit TAG, factor DOUBLE)")
+    root(f"CREATE MATERIALIZED VIEW scaled AS {query.format('site')}")
+    root(SWAP[0])
+    root(f"CREATE MATERIALIZED VIEW IF NOT EXISTS scaled AS {query.format('place')}")
+    root(f"CREATE OR REPLACE MATERIALIZED VIEW scaled AS {query.format('place AS site')}")
+    assert acme.code("TABLE scaled") == DENIED
+
+
 @pytest.mark.slow
 def test_restores_reveal_no_other_rows() -> None:
     with Trial(1, nodes=1, **SETTINGS) as source:
