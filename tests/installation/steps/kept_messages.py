@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 
 from tests.installation.accounts import Accounts
-from tests.installation.installation import Installation
+from tests.installation.installation import REPEATED_CORRECTION, Installation
 from tests.installation.model import Violation
 from tests.installation.readers import Reader, check_changing_rows
 from tests.installation.refusals import NO_PRIVILEGE
@@ -27,6 +27,10 @@ PILOT_UNITS = ("mqtt_lines", "mqtt_rule")
 Cells = dict[tuple[int, str], tuple[float, float]]  # both fields of the pilot's table, by time and unit
 
 
+async def _discard(installation: Installation, selection: str) -> None:
+    await installation.edge.execute(f"DISCARD MQTT MESSAGES {selection}".strip(), repeated=REPEATED_CORRECTION)
+
+
 async def repair_and_replay(installation: Installation) -> None:
     """Store all waiting readings at the end of a round. Messages with an old name need that name for a moment."""
     this_round = installation.round
@@ -37,7 +41,7 @@ async def repair_and_replay(installation: Installation) -> None:
             await installation.edge.execute(undo)
             await installation.replay()
             await installation.edge.execute(repeat)
-    await installation.edge.execute("DISCARD MQTT MESSAGES")  # forged or without a time; the model would miss any other
+    await _discard(installation, "")  # forged or without a time; the model would miss any other
     for insert in reversed(this_round.waiting):
         installation.table.replay(insert)
 
@@ -121,7 +125,7 @@ async def _new_field(installation: Installation, rng: Random) -> AsyncIterator[N
         await installation.replay("TOPIC '+/mqtt_rule'")  # too early
     if discarded := rng.choice(("", "", *PILOT_UNITS)):
         topic = rng.choice(("air/#", "air/+")) if discarded == "mqtt_rule" else "pilot/#"
-        await edge.execute(f"DISCARD MQTT MESSAGES FOR USER {discarded} TOPIC '{topic}'")
+        await _discard(installation, f"FOR USER {discarded} TOPIC '{topic}'")
         cells |= {key: (temp, None) for key, (temp, _) in cells.items() if key[1] == discarded}
     await edge.execute("ALTER TABLE pilot.air ADD COLUMN IF NOT EXISTS co2 DOUBLE")
     cells |= await _publish_to_pilot(installation, rng, 1)  # the replay must not overwrite these
@@ -182,7 +186,7 @@ async def send_pulse_and_garbage(installation: Installation, rng: Random) -> Non
     query = f"SELECT DISTINCT sample FROM \"system/mqtt\".kept_messages WHERE topic = '{topic}'"
     await Reader("the administrator", edge).expect(query, [(garbage,)])
     await _share_a_topic(installation)
-    await edge.execute("DISCARD MQTT MESSAGES TOPIC 'pulses/#'")
+    await _discard(installation, "TOPIC 'pulses/#'")
     await edge.execute("DROP MQTT RULE IF EXISTS pulses")
     await edge.execute("DROP DATABASE IF EXISTS meters")
 
