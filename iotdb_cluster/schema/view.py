@@ -160,7 +160,7 @@ class SchemaView:
 
     def _scan_tags(self, pattern: DevicePattern, low: str, nodes: TagNodes) -> Iterator[DeviceIndexPage]:
         fewest = min(nodes.values(), key=len, default=())
-        substrings = [f".{node}" for node in fewest] if len(fewest) <= SUBSTRINGS_MAX else []
+        substrings = [f".{node}{end}" for node in fewest for end in ".\n"] if len(fewest) <= SUBSTRINGS_MAX else []
         for page in self._index.scan(pattern, (low, None), substrings=substrings):
             matching = page
             for position, wanted in nodes.items():

@@ -31,7 +31,8 @@ PARENT_DEVICES = 1_000  # the assumed number of devices below a selector that la
 def keys_of(labels: Sequence[pa.Array]) -> pa.Array:
     """Return the key of each device, given its values of at least one label."""
     empty, separator = array_of(["", SEPARATOR], ClientType.STRING)
-    return pc.binary_join_element_wise(*(pc.coalesce(values, empty) for values in labels), separator)
+    texts = [item if item.type == empty.type and not item.null_count else pc.coalesce(item, empty) for item in labels]
+    return texts[0] if len(texts) == 1 else pc.binary_join_element_wise(*texts, separator)
 
 
 def _flags(array: pa.Array) -> BoolArray:
