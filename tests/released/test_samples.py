@@ -3,10 +3,13 @@
 import csv
 import io
 import json
+import re
 import tarfile
+from collections import Counter
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -47,6 +50,9 @@ TABLE_DATABASES = {
     "lasting": "hall",
     "alerts": "ice",
 }
+# The views that are computed again, because their release could store wrong values. See the upgrade notes.
+COUNTER_VIEWS = {"yard.energy", "hall.used"}
+OTHER_CORRECTED_VIEWS = {"2c960d0c": {"hall.held"}}
 DAIRY_PASSWORD = "Sample-only-7301"  # of the users who have grants in the database `dairy`
 
 
@@ -155,6 +161,22 @@ def check_content(release: Path, queries: Path, cluster: Processes, *, is_restor
     assert not cluster.complaints()
 
 
+def recomputed_views(cluster: Processes) -> set[str]:
+    """Refresh all materialized views, and return those of which any node has computed a row."""
+    views = rows_of(cluster, "SELECT database, table_name FROM materialized_views", database="information_schema")
+    if views:
+        rows_of(
+            cluster, ";".join(f"REFRESH MATERIALIZED VIEW {'.'.join(view)}" for view in views), database=views[0][0]
+        )
+    counts: Counter[str] = Counter()
+    for member in cluster.loopback.current_members:
+        with urlopen(f"http://127.0.0.1:{member.web_port}/metrics") as response:
+            for view, count in re.findall(r'computed_rows_total{view="(.*)"} (\d+)', response.read().decode()):
+                counts[view] += int(count)
+    assert counts.keys() == set(map(".".join, views))
+    return set(+counts)
+
+
 def compact_with_a_fleet(cluster: Processes, database: str) -> None:
     """Rewrite the old files together with multi-device data in the current format, then drop the new series."""
     ports = [member.client_port for member in cluster.loopback.current_members]
@@ -174,6 +196,7 @@ def test_data_of_earlier_releases_opens_with_identical_query_results(archive: Pa
     database, chunk_version = FILES[archive.parent.name]
     assert max(chunk_versions(tmp_path)) == chunk_version  # before the nodes start, because they compact by themselves
     with Processes(tmp_path) as cluster:
+        assert recomputed_views(cluster) <= COUNTER_VIEWS | OTHER_CORRECTED_VIEWS.get(archive.parent.name, set())
         check_content(archive.parent, tmp_path / "questions.sql", cluster)
         compact_with_a_fleet(cluster, database)
         check_content(archive.parent, tmp_path / "questions.sql", cluster)
