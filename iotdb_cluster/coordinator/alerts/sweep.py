@@ -235,7 +235,9 @@ class Sweep:
             is_settled = ~self._flags(state[~joins & (state["start"] <= self.change.high)])
         else:
             keeps_worst = (known["worst_time"] > reached) & (known["margin"] > state["margin"])
-            are_episodes = np.maximum(state["start"], known["start"]) + rules.delay <= reached + 1
+            # An open span may be an episode only by readings that are dated ahead, whose times are not stored.
+            lasted_until = np.where(known["end"] == OPEN, min(reached + 1, rules.now), reached + 1)
+            are_episodes = np.maximum(state["start"], known["start"]) + rules.delay <= lasted_until
             joins = is_known & are_episodes & (keeps_worst | (state["margin"] >= known["margin"]))
             joins &= ~self._carries_change[state["position"]]
             for name in ("worst", "worst_time", "margin"):

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_ranges import ALL_TIME
-from iotdb_cluster.coordinator.alerts import backlog, episodes, groups, preview, readings, slices
+from iotdb_cluster.coordinator.alerts import backlog, episodes, groups, preview, readings, refresher, slices
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.views.changes import ViewChanges
@@ -132,6 +132,20 @@ def test_an_unchanged_table_costs_no_rounds(trial: AlertTrial, monkeypatch: pyte
 
 
 @pytest.mark.slow
+def test_a_late_row_keeps_an_episode_of_rows_that_are_dated_ahead(
+    trial: AlertTrial, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(refresher, "RECENT_MS", 20 * SECOND)
+    start = trial.now - 22 * SECOND
+    trial.write("a", (5 * SECOND, 9), (-295 * SECOND, 9))
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5 FOR 30s")
+    results = recorded(monkeypatch, slices.Sweep, "run")
+    trial.write("a", (trial.now - start, 9))
+    trial.sql("REFRESH ALERT warm")
+    assert trial.sql("SELECT time, end_time FROM warm") == [(start, None)]
+    assert {result.new["is_stored"].sum() for _, result in results} == {1}
+
+
 def test_resting_alerts_have_no_rounds_until_something_changes(
     trial: AlertTrial, monkeypatch: pytest.MonkeyPatch
 ) -> None:
