@@ -64,6 +64,7 @@ class Features(NamedTuple):
     known_alerts: bool  # a receiver records its alerts and their open incidents
     window_waits: bool  # an alert can have the property `wait`
     tracker_checks: bool  # one call checks the trackers of all alerts that have nothing to do
+    clock_steps: bool  # the record of outages survives clocks that are set back and corrected
     past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
     joined_views: bool  # a materialized view can have joins and window functions
     reference_tables: bool  # a table has a kind
@@ -101,6 +102,7 @@ FEATURE_LEVELS: Final = {
     "known_alerts": 12,
     "window_waits": 12,
     "tracker_checks": 12,
+    "clock_steps": 12,
     "past_mutes": 12,
     "joined_views": 12,
     "reference_tables": 12,

@@ -511,7 +511,9 @@ class MetaState:
                 undo_grants.forget_receiver(self, command.name)
         elif isinstance(command, commands.RecordUptime):
             if not self.restoring:  # the restore compares it with the backup's
-                self.uptime = self.uptime.seen_at(command.now_ms, command.was_interrupted)
+                self.uptime = self.uptime.seen_at(
+                    command.now_ms, command.was_interrupted, remembers_steps=self.features.clock_steps
+                )
         elif isinstance(command, commands.BackupCommand):
             self._change_backups(index, command)
         elif isinstance(command, commands.SetSystemMode):

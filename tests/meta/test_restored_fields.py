@@ -55,7 +55,7 @@ RESTORED = {
     "Receivers": "_by_name",
     "Receiver": "name address options is_paused users roles",
     "ReceiverOptions": "console wants_problems heartbeat_ms",
-    "Uptime": "seen_ms outages",
+    "Uptime": "seen_ms outages reached_ms later_outages",
     "AlertRule": "source_name delay until is_silence charted_column defined_at delivered exemptions is_filled "
     "is_paused wait_ms detailed",
     "Delivery": "receiver number knows_failure lagging lacks_open unjudged",
@@ -248,6 +248,7 @@ def populated() -> MetaState:
         commands.GrantGrouped("ben", False, [read], ["root.plant.a"], False, issuer="anna"),
         commands.RecordUptime(10, False),
         commands.RecordUptime(50, True),
+        commands.RecordUptime(30, False),
         *SITE_COMMANDS,
         commands.CreateLink(LINK, False),
     ):
