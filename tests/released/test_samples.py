@@ -53,6 +53,7 @@ TABLE_DATABASES = {
 # The views that are computed again, because their release could store wrong values. See the upgrade notes.
 COUNTER_VIEWS = {"yard.energy", "hall.used"}
 OTHER_CORRECTED_VIEWS = {"2c960d0c": {"hall.held"}}
+OTHER_CORRECTED_VIEWS |= {release: {"farm.daily", "farm.monthly"} for release in ("70a8ba32", "568a9a51")}  # zone rules
 DAIRY_PASSWORD = "Sample-only-7301"  # of the users who have grants in the database `dairy`
 
 
