@@ -20,6 +20,7 @@ from bench.stream.alerts import create_alerts, webhook
 from bench.stream.clients import TableSession, means_query, repeating
 from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since, wait_for_merges
 from bench.stream.queries import PANELS, query_text
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 NODES = 3
 RETRY_S = 120
@@ -34,13 +35,19 @@ HEADINGS = {
 }
 
 
-def _disturb(period: str, cluster: Processes, duration_s: float) -> None:
+def _cancellations(*members: LoopbackNode) -> float:
+    """Return the number of queries that some nodes have cancelled for lack of memory since their start."""
+    return sum(metrics(member)["iotdb_query_memory_cancellations_total"] for member in members)
+
+
+def _disturb(period: str, cluster: Processes, duration_s: float, earlier_cancellations: list[float]) -> None:
     if period == "backup":
         with tempfile.TemporaryDirectory(prefix="stream-") as directory:
             nodetool(cluster, "backup", "--repository", f"{directory}/repository")
     elif period == "killed_leader":  # that of the meta group, which has the views' states
         leads = [metrics(member)['iotdb_raft_leader{group="0"}'] for member in cluster.members]
         leader = leads.index(1) + 1
+        earlier_cancellations.append(_cancellations(cluster.member(leader)))
         cluster.kill(leader)
         time.sleep(OUTAGE_SHARE * duration_s)
         cluster.launch(leader)
@@ -75,6 +82,7 @@ def installation(options: argparse.Namespace) -> Figures:
     views = {"hourly": means_query("date_bin(1h, time)", fleet), "daily": means_query("date_bin(1d, time)", fleet)}
     duration_s = 60 * options.installation_minutes / len(PERIODS)
     runs = count()
+    earlier_cancellations: list[float] = []  # of the killed node
     with (
         webhook() as (url, _),
         fed_cluster(fleet, options, RETRY_S) as (server, gateway),
@@ -96,7 +104,7 @@ def installation(options: argparse.Namespace) -> Figures:
                 repeating(lambda: lags_s.append(observer.lag_s()), LAG_POLL_S),
                 repeating(lambda: panels_ms.append(panel_ms()), 1),
             ):
-                disturbance = operator.submit(_disturb, period, server.processes, duration_s)
+                disturbance = operator.submit(_disturb, period, server.processes, duration_s, earlier_cancellations)
                 gateway.keep_pace(duration_s, with_late_rows=True)
                 gateway.keep_pace_during(disturbance.result, with_late_rows=True)
             cells = nodes.cores(), max(lags_s), nodes.memory_mb, median(panels_ms), gateway.slowest_s
@@ -119,9 +127,11 @@ def installation(options: argparse.Namespace) -> Figures:
         gateway.catch_up()
         print_heading("installation", *HEADINGS.values())
         figures = {period: measure(period) for period in PERIODS}
+        cancelled = sum(earlier_cancellations) + _cancellations(*server.processes.members)
 
         gateway.check_table()
         for name, query in views.items():
             gateway.check_view(name, query, [fleet.fields[0], fleet.fields[-1]])
         bytes_per_point = sum(chunk_sizes(server).values()) / gateway.rows / FIELDS
-        return figures | {"rows": gateway.rows, "repeated_calls": gateway.retries, "bytes_per_point": bytes_per_point}
+        totals = {"rows": gateway.rows, "repeated_calls": gateway.retries, "cancelled_queries": cancelled}
+        return figures | totals | {"bytes_per_point": bytes_per_point}

@@ -43,6 +43,7 @@ def targets(parts: Figures, baseline: Figures) -> Iterator[tuple[str, float, flo
         earlier_mb = max(periods[name]["memory_mb"] for name in ("steady", "backup", "killed_leader"))
         yield "installation: lag at the end, s", periods["end"]["lag_s"], max(LAG_S_MAX, periods["steady"]["lag_s"])
         yield "installation: memory at the end, to earlier", periods["end"]["memory_mb"] / earlier_mb, GROWTH_MAX
+        yield "installation: queries cancelled for memory", periods["cancelled_queries"], 0
 
     if "queries" in parts and "queries" in baseline:
         for name in ("us_per_row", "bytes_per_point"):
