@@ -38,7 +38,8 @@ class DeletedDevices:
     ) -> None:
         """Delete their kept readings and their history, so that a new device with their tags starts afresh."""
         tables = self._node.meta.state.tables
-        views = (view for view in tables.derived_tables() if self._table.id in view.source_ids)
+        # The internal table of an alert has events, which its receivers must still get.
+        views = (view for view in tables.derived_tables() if self._table.id in view.source_ids and not view.alert)
         copies = [(tables.history_of(self._table), "the table's history may still have their attributes")]
         copies += [
             (tables.internal_table_of(view), "a materialized view may still have their last readings") for view in views

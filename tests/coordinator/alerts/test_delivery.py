@@ -242,3 +242,15 @@ def test_alertmanager_keeps_the_labels_of_an_episode_and_fires_long_enough(trial
     assert latest() == {"brief": ("warm", 18), "long": ("warm", 0), "new": ("hot", 0)}
     (removal,) = trial.messenger.bodies(ALERTMANAGER)[-1]
     assert removal["labels"].items() >= {"alertname": "AlertRemoved", "alert": "hot"}.items()
+
+
+def test_the_waiting_messages_about_a_deleted_device_are_sent(trial: AlertTrial) -> None:
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5 NOTIFY hook")
+    trial.write("a", (0, 9))
+    trial.until_told(("a", "open"))
+    trial.sql("ALTER RECEIVER hook PAUSE")
+    trial.write("a", (0, 1))
+    trial.sql("REFRESH ALERT warm")
+    trial.sql("DELETE DEVICES FROM rooms WHERE unit = 'a'")
+    trial.sql("ALTER RECEIVER hook RESUME")
+    trial.until_told(("a", "open"), ("a", "ended"))
