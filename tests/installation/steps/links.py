@@ -7,6 +7,7 @@ from random import Random
 
 from tests.installation.installation import Installation
 from tests.installation.model import DOORS, TEMPS
+from tests.installation.sessions import retry
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
 from tests.installation.views import HOURLY_VIEW
@@ -23,7 +24,14 @@ async def pause_link(installation: Installation, rng: Random) -> None:
 
 @step(needs=Subject.TABLE)
 async def verify_link(installation: Installation, _: Random) -> None:
-    await installation.edge.select("VERIFY LINK up")
+    """Verify the link, as soon as no other step keeps it paused."""
+    edge, statement = installation.edge, "VERIFY LINK up"
+
+    async def attempt() -> None:
+        with edge.refusals.checking("root", statement, "has paused it"):
+            await edge.query_once(statement)
+
+    await retry("the verification of the link", attempt)
 
 
 @step(2, is_simulated=True)
