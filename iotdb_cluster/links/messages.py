@@ -70,7 +70,9 @@ class Declaration(_Message, frozen=True):
     keeps_future: bool = False  # a break also protects the rows that are later than the present
     # Origins whose rows an undo has merged into this one, so that the changes between them are no breaks.
     merged_origins: Annotated[tuple[Token, ...], msgspec.Meta(max_length=MERGED_ORIGINS_MAX)] = ()
-    kind: TableKind = TableKind.MEASURED  # an earlier center ignores it; see `Welcome`
+    kind: TableKind = TableKind.MEASURED  # an earlier center ignores it, and the next one; see `Welcome`
+    # The only tags by which a grant on a database may cover the rows, if there is such a limit.
+    private_tags: Annotated[tuple[Name, ...], msgspec.Meta(max_length=COLUMNS_MAX)] | None = None
 
 
 class SelectedRange(_Message, frozen=True):
@@ -123,7 +125,7 @@ class Hello(_Message, frozen=True, tag=1):
     token: Token
     precision: Precision
     wants_site_tag: bool = False
-    has_reference_tables: bool = False  # since 0.10.0
+    has_level_12: bool = False  # since 0.10.0
 
 
 class _Request(_Message, frozen=True):
@@ -219,7 +221,7 @@ class Welcome(_Message, frozen=True, tag=2):
     settle_ms: Count
     now_ms: Count | None = None  # the center's wall clock; since version 2
     site_tag: Name | None = None  # if the edge wants it; since 0.9.0
-    has_reference_tables: bool = False  # both ends do; since 0.10.0
+    has_level_12: bool = False  # both ends do; since 0.10.0
 
 
 class Declared(_Message, frozen=True, tag=3):

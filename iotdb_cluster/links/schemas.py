@@ -105,6 +105,14 @@ def columns_by_sent_name(record: LinkedTable, table: Table) -> dict[str, TableCo
     return {names[column.id]: column for column in table.columns}
 
 
+def sent_private_tags(table: Table, columns: Mapping[str, TableColumn]) -> tuple[str, ...] | None:
+    """Return the sent names of a table's private tags, or None if grants may cover it by any tag."""
+    if table.private_tags is None:
+        return None
+    ids = {table.tags[position].id for position in table.private_tags}
+    return tuple(name for name, column in columns.items() if column.id in ids)
+
+
 # --- at the center ----------------------------------------------------------------------------------------------------
 
 
@@ -148,6 +156,21 @@ def needed_change(
         if kind is not stored[name].type:
             return changes.SetColumnType(table.database, table=table.name, column=stored[name].name, new_type=kind)
     return None
+
+
+def privacy_change(
+    site: Site, table: Table, private_tags: Sequence[str] | None, stored: Mapping[str, TableColumn]
+) -> changes.LimitPrivateTags | None:
+    """Return the change after which the center's table has no more private tags than a site's view, if it needs one.
+
+    The site's tag stays private, because all values of a row come from that site.
+    """
+    if private_tags is None:
+        return None
+    names = (site.tag, *(stored[name].name for name in private_tags if name in stored))
+    if table.private_tags is not None and all(table.tags[position].name in names for position in table.private_tags):
+        return None
+    return changes.LimitPrivateTags(table.database, table=table.name, tags=names)
 
 
 def check_declaration(site: Site, name: str, declared: Sequence[DeclaredColumn]) -> None:

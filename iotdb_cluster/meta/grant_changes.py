@@ -285,9 +285,7 @@ def end_unsupported_grants(auth: AuthState, catalog: TableCatalog) -> None:
 
 def end_unsupported_sharing(auth: AuthState, catalog: TableCatalog) -> None:
     """Remove the passed-on grants that name a view which their grantor's option does not cover, or no longer does."""
-    scopes = {
-        ObjectName(view.database, view.name) for view in catalog.derived_tables() if view.private_tags is not None
-    }
+    scopes = {ObjectName(view.database, view.name) for view in catalog.all_tables() if view.private_tags is not None}
     holders = sorted(auth.grantors.holders) if scopes else ()
     naming = [holder for holder in holders if any(grant.scope in scopes for grant in auth.grantors.of(holder))]
     if passed := [each for holder in naming for each in auth.grantors.held_by(holder) if each.grant.scope in scopes]:

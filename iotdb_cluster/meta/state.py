@@ -79,7 +79,7 @@ _ENVELOPE = packing.ChecksumEnvelope(
     "a meta snapshot", b"META", 1, _SNAPSHOT_VERSION, _BACKUP_VERSION, _SECRETS_VERSION
 )
 _CHANGES_THAT_FREE_NAMES = ("DropDatabase", "DropTable", "RenameTable")
-_CHANGES_THAT_NAME_VIEWS = ("DefineRollup", "RenameTable")
+_CHANGES_THAT_NAME_VIEWS = ("DefineRollup", "LimitPrivateTags", "RenameTable")
 
 
 class MetaState:

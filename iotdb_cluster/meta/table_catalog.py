@@ -396,7 +396,7 @@ class TableCatalog:
         return [], None if new is None else self._store(structs.replace(new, derivation=change.derivation))
 
     def _narrow_private_tags(self) -> None:
-        for view in private_tags.narrowed_views(self.derived_tables()):
+        for view in private_tags.narrowed_views(self.all_tables()):
             self._store(view)
 
     def _define_internal_table(self, change: changes.DefineInternalTable) -> tuple[list[Table], Table | None]:
@@ -517,6 +517,8 @@ class TableCatalog:
             self._store(new)
             if isinstance(change, changes.RenameColumn):
                 self._record_renamed_source(new)
+            if isinstance(change, changes.LimitPrivateTags):
+                self._narrow_private_tags()
 
         # The fields that views compute from a widened one are widened in the same entry, so that its values fit.
         for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
@@ -582,6 +584,8 @@ class TableCatalog:
                 return _with_changed_column(table, change)
             case changes.ReplaceComments(comments=comments):
                 return _with_replaced_comments(table, comments)
+            case changes.LimitPrivateTags(tags=names) if table.is_base_table:
+                return private_tags.limited_copy(table, names)
             case changes.SetColumnType(column=name, new_type=kind):
                 return with_column_type(table, name, kind)
             case changes.MarkTruncatedTimes():

@@ -10,7 +10,7 @@ from msgspec import structs
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import commands, undo_interims
+from iotdb_cluster.meta import commands, private_tags, undo_interims
 from iotdb_cluster.meta.grant_changes import end_unsupported_sharing
 from iotdb_cluster.meta.links import Links, linked_tables
 from iotdb_cluster.meta.mqtt_records import account_of
@@ -126,6 +126,10 @@ def _absorb(table: Table, interim: Table, number: int, names: Mapping[tuple[int,
         if not fits_category(column, table.by_name[name]):
             raise semantic_error(f"'{interim.full_name}' needs a column '{name}' of another category: rename that one")
         column_ids[column.id] = table.by_name[name].id
+    if interim.private_tags is not None:
+        table = private_tags.limited_copy(
+            table, {names[interim.id, interim.tags[at].id] for at in interim.private_tags}
+        )
     table = structs.replace(table, has_truncated_times=table.has_truncated_times or interim.has_truncated_times)
     return _Absorption(table, interim, tuple(column_ids.items()))
 

@@ -258,7 +258,7 @@ class Derivation(msgspec.Struct, frozen=True):
     * `is_filling` is set, and queries wait, until the rows of a new query have been computed once. Since level 12.
     * `joined` are the further tables of the query. Since level 12.
     * `copied_tags` has the position of each tag whose value selects only source rows with that value, and the position
-      of that tag in each source. It is unset in an alert, and in a plain view of a table. Since level 12.
+      of that tag in each source. It is unset in an alert, and in a plain view of an ordinary table. Since level 12.
     * `private_tags` are the positions of the tags by which a grant on a database can cover it. It is set once its rows
       may have come from a join or a window function, also through another view. Since level 12.
     """
@@ -357,6 +357,12 @@ class HistorySource(msgspec.Struct, frozen=True, array_like=True):
     attribute_ids: tuple[int, ...]
 
 
+class ViewCopy(msgspec.Struct, frozen=True, array_like=True):
+    """What a table keeps of the joined views whose rows links have copied into it; see `Derivation`."""
+
+    private_tags: tuple[int, ...]
+
+
 class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"derivation": "rollup"}):
     """A table, a view over the tree (`view` is set), a saved query (`query` is set), or a table of information_schema.
 
@@ -372,6 +378,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     * `earlier_labels` are recorded from cluster level 10 on, oldest first.
     * `kind` tells a reference table from others. Since level 12.
     * `history_source` is set for the dated reference table with the earlier values of attributes. Since level 12.
+    * `view_copy` is set once a site has sent it rows with the values of neighbors or of joined tables. Since level 12.
     """
 
     database: str
@@ -392,6 +399,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
     earlier_labels: tuple[EarlierLabel, ...] = ()
     kind: TableKind = TableKind.MEASURED
     history_source: HistorySource | None = None
+    view_copy: ViewCopy | None = None
 
     @property
     def full_name(self) -> str:
@@ -474,7 +482,9 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
 
     @property
     def private_tags(self) -> tuple[int, ...] | None:
-        """The `private_tags` of a derived table, or None if no row has the values of neighbors or of joined tables."""
+        """Those of a derived table or a copy, or None if no row has the values of neighbors or of joined tables."""
+        if self.view_copy is not None:
+            return self.view_copy.private_tags
         private = msgspec.UNSET if self.derivation is None else self.derivation.private_tags
         return None if private is msgspec.UNSET else private
 

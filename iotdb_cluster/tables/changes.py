@@ -129,6 +129,12 @@ class ReplaceComments(TableChange, frozen=True, kw_only=True):
     comments: tuple[tuple[str, str | None, str], ...]
 
 
+class LimitPrivateTags(TableChange, frozen=True, kw_only=True):
+    """Let at most the `tags` of a table be private, because a site sends it the rows of a view. Since level 12."""
+
+    tags: tuple[str, ...]
+
+
 class RecordLineSource(TableChange, frozen=True, kw_only=True):
     """Record how line protocol spells the table and some columns, unless an earlier spelling is recorded."""
 
@@ -355,6 +361,7 @@ AnyChange = (
     | SetColumnType
     | SetComment
     | ReplaceComments
+    | LimitPrivateTags
     | RecordLineSource
     | MarkTruncatedTimes
     | CreateKeptTable

@@ -83,7 +83,8 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from derivation query earlier_labels kind history_source",
+    "line_source keeps_backslashes imported_from derivation query earlier_labels kind history_source view_copy",
+    "ViewCopy": "private_tags",
     "HistorySource": "table_id attribute_ids",
     "EarlierLabel": "name spelling column_id",
     "SavedQuery": "text zone owner sources revision",
@@ -173,6 +174,7 @@ TABLE_CHANGES = (
     *[changes.DefineView("plant", "saved", (FIELD,), SAVED_QUERY, None, False, True)] * 2,
     changes.CreateTable("plant", "rooms", (TableColumn("max_temp", ClientType.STRING, Category.ATTRIBUTE),)),
     changes.DefineHistory("plant", 6, (1,), "rooms_history"),
+    changes.LimitPrivateTags("plant", table="valves", tags=("place",)),
 )
 MQTT_RULE = MqttRule(
     "plugs", "tele/{id}", "plant", "plugs", "ts", "s", "Z", (("a.b", "b"),), ("c",), 9, 1, "c", ("tele/x",)

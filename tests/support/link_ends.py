@@ -107,12 +107,14 @@ class SimulatedCluster:
             raise result
         return result
 
-    async def execute(self, statement: str, *, tables: bool = True, node: str | None = None) -> list[Record]:
+    async def execute(
+        self, statement: str, *, tables: bool = True, node: str | None = None, user: str = "root"
+    ) -> list[Record]:
         """Execute a statement once, by default on a random node, and return its rows. Raises CallerError."""
 
         async def run(node: ClusterNode) -> list[Record]:
             service = node.coordinator.port.service
-            session = Session(1, "root", "Z", "operator", CURRENT_DIALECT, tables=tables, database=self.database)
+            session = Session(1, user, "Z", "operator", CURRENT_DIALECT, tables=tables, database=self.database)
             options = {"fetch_rows": FETCH_ROWS, "timeout_ms": 0, "query_id": service.next_query_id()}
             result = await service.handler.execute(session, statement, "any", **options)
             if result is None or isinstance(result, Completion):

@@ -82,7 +82,7 @@ class CenterConnection:
         self.precision = node.settings.timestamp_precision
         self.time_factor = 1  # converts this cluster's timestamps to the center's
         self.version = HIGHEST_VERSION  # of the messages
-        self.has_reference_tables = False  # whether the center can store them
+        self.has_level_12 = False  # whether the center knows reference tables and private tags
         self.opened_ms = self._clock.monotonic_ms()
         self.sizes = sizes
         self.bundler = Bundler(sizes, self._send_bundle)
@@ -153,7 +153,7 @@ class CenterConnection:
             link.offered,
             precision,
             wants_site_tag=True,
-            has_reference_tables=True,
+            has_level_12=True,
         )
         try:
             response, elapsed_ms = await self._post(messages.encode(hello, messages.VERSION_1), HELLO_TIMEOUT_MS)
@@ -177,7 +177,7 @@ class CenterConnection:
             raise LinkSuperseded  # the declarations and the work in progress depend on it
         self._connection = welcome.connection
         self.precision = welcome.precision
-        self.has_reference_tables = welcome.has_reference_tables
+        self.has_level_12 = welcome.has_level_12
         self.time_factor = PER_MS[welcome.precision] // PER_MS[precision]
         self.opened_ms = self._clock.monotonic_ms()
         if may_be_writing and welcome.settle_ms:

@@ -21,7 +21,14 @@ from iotdb_cluster.links.bindings import ColumnMatch
 from iotdb_cluster.links.messages import Declaration, Declare, Declared
 from iotdb_cluster.links.pages import OutdatedColumns
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.schemas import check_declaration, copy_version, kind_change, needed_change, table_creation
+from iotdb_cluster.links.schemas import (
+    check_declaration,
+    copy_version,
+    kind_change,
+    needed_change,
+    privacy_change,
+    table_creation,
+)
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.sites import without_breaks
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
@@ -106,6 +113,7 @@ class Declarations:
             await self._check_tags(site, match)
             await self._bind(site, token, match, await run_by_cost(workers, cost, match.with_conflicts))
             change = await run_by_cost(workers, cost, needed_change, table, columns, match.columns)
+            change = change or privacy_change(site, table, declaration.private_tags, match.columns)
             if change is None:
                 await self._bind(site, token, match, await run_by_cost(workers, cost, match.accepted))
                 return match

@@ -32,7 +32,13 @@ from iotdb_cluster.links.messages import (
 )
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.schemas import columns_by_sent_name, first_linked_time, merged_origins, updated_record
+from iotdb_cluster.links.schemas import (
+    columns_by_sent_name,
+    first_linked_time,
+    merged_origins,
+    sent_private_tags,
+    updated_record,
+)
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables.catalog import Category, Table
@@ -128,8 +134,11 @@ class DeclaredTable:
         table = self.table
         if node.meta.state.sites.receives(table.database, table.name):
             raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
-        if table.is_reference and not self._connection.has_reference_tables:
+        if table.is_reference and not self._connection.has_level_12:
             raise semantic_error("the center would let a reference table expire: upgrade all its nodes to 0.10.0")
+        if table.private_tags is not None and not self._connection.has_level_12:
+            text = "grants by tag at the center would reveal the values of neighbors or of joined tables"
+            raise semantic_error(f"{text}: upgrade all its nodes to 0.10.0")
         link = self._connection.link()
         record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
         arguments = structs.replace(record, name=self.name), table, self.tracked.databases
@@ -148,7 +157,8 @@ class DeclaredTable:
         self._origin = f"{link.identity}/{table.id}/{self._record.breaks + source_breaks}"
         merged = merged_origins(link, self._record)
         keeps_future = source_breaks > 0 or table.is_dated
-        return Declaration(self.key, self._origin, declared, edge_table, keeps_future, merged, table.kind)
+        private = sent_private_tags(table, columns)
+        return Declaration(self.key, self._origin, declared, edge_table, keeps_future, merged, table.kind, private)
 
     async def accept(self, response: Declared | Refusal) -> TableMapping:
         """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""

@@ -219,8 +219,8 @@ class SiteReceiver:
         version = min(hello.version, HIGHEST_VERSION)
         site_tag = site.tag if hello.wants_site_tag else None
         now_ms = self._stated_time_ms(version)
-        has_reference_tables = hello.has_reference_tables and self._node.meta.state.features.reference_tables
-        return Welcome(version, connection, precision, settle_ms, now_ms, site_tag, has_reference_tables)
+        has_level_12 = hello.has_level_12 and self._node.meta.state.features.reference_tables
+        return Welcome(version, connection, precision, settle_ms, now_ms, site_tag, has_level_12)
 
     def _traffic_of(self, site: Site) -> _Traffic:
         traffic = self._traffic.get(site.name)

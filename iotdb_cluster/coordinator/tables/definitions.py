@@ -241,6 +241,8 @@ async def change_catalog(
         and not node.meta.state.features.reference_tables
     ):
         raise semantic_error("reference tables need this release on all nodes: finish the upgrade first")
+    if isinstance(change, changes.LimitPrivateTags) and not node.meta.state.features.joined_views:
+        raise semantic_error("the copy of a joined view needs this release on all nodes: finish the upgrade first")
     if isinstance(change, changes.DefineView | changes.DefineDerivedTable):
         await check_new_view(node.meta.state, change)
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)

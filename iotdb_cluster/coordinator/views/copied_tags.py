@@ -19,7 +19,8 @@ def with_copied_tags(derivation: Derivation, plan: RollupPlan, database: str) ->
     copies = tuple(sorted(_copies(plan, database)))
     if plan.joined or plan.has_window_function:
         return structs.replace(derivation, copied_tags=copies, private_tags=tuple(own for own, _ in copies))
-    return derivation if plan.source.derivation is None else structs.replace(derivation, copied_tags=copies)
+    is_plain = plan.source.derivation is None and plan.source.view_copy is None
+    return derivation if is_plain else structs.replace(derivation, copied_tags=copies)
 
 
 def _copies(plan: RollupPlan, database: str) -> Iterator[tuple[int, tuple[int, ...]]]:

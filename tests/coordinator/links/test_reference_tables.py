@@ -59,9 +59,7 @@ def test_an_ordinary_table_of_the_center_takes_no_facts(pair: LinkedClusters) ->
 
 
 def test_an_earlier_center_gets_only_the_other_tables(pair: LinkedClusters, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        receiver, "Welcome", lambda *fields: structs.replace(Welcome(*fields), has_reference_tables=False)
-    )
+    monkeypatch.setattr(receiver, "Welcome", lambda *fields: structs.replace(Welcome(*fields), has_level_12=False))
     pair.edge("CREATE TABLE yields (turbine TAG, kwh DOUBLE)")
     pair.edge("INSERT INTO yields VALUES (now(), 'T1', 5)")
     pair.link()
