@@ -375,10 +375,11 @@ class MetricsCollector:
         yield _scalar("compaction_written_bytes_total", "Bytes written by compactions", compaction.written_bytes)
         text = "Size of the chunk files of earlier releases that await conversion"
         yield _scalar("outdated_file_bytes", text, compaction.outdated_bytes)
+        groups = node.driver.groups
         yield _scalar(
             "damaged_units",
             "Shards whose files cannot be read on this node",
-            sum(len(machine.data.corrupt_shards()) for machine in node.machines.values()),
+            sum(len(machine.damaged_shards(groups[key])) for key, machine in node.machines.items() if key in groups),
         )
         free: list[Sample] = [
             ((path,), node.world.files.free_bytes(path))

@@ -239,7 +239,7 @@ class StatusCommands:
     def _corrupt_shards(self, group: RaftGroup) -> list[str]:
         """Describe each corrupt shard of this node's replica by its database, time range and cause."""
         machine = self._node.machines.get(group.id)
-        if machine is None or not (corrupt := machine.data.corrupt_shards()):
+        if machine is None or not (corrupt := machine.damaged_shards(group)):
             return []
         names = DisplayNames(self._node.meta.state.tables.all_tables())
         return [

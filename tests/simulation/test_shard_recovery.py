@@ -141,6 +141,23 @@ def test_coordinators_drop_their_caches_when_a_node_starts_without_part_of_its_l
         assert (node, groups) == (context.id, [])
 
 
+def test_new_replicas_report_no_damage_while_they_fetch_moved_shards(caplog: pytest.LogCaptureFixture) -> None:
+    with cluster_of(1) as cluster:
+        cluster.fill(range(4))
+        cluster.join()
+        cluster.nodetool("set-replication", replication=2)
+        context = cluster.nodes["node1"].context
+        cluster.simulation.run_until(lambda: any(m.data.corrupt_shards() for m in context.machines.values()), 60_000)
+        reports = [cluster.nodetool("groups")["groups"]]
+        assert any(machine.data.corrupt_shards() for machine in context.machines.values())
+        while cluster.nodetool("migration")["change"] is not None:
+            reports.append(cluster.nodetool("groups")["groups"])
+            cluster.simulation.run(asyncio.sleep(0.05))
+        assert not any(row.get("corrupt") for rows in reports for row in rows)
+        assert "corrupt" not in caplog.text
+        cluster.check()
+
+
 @pytest.mark.slow
 def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptureFixture) -> None:
     with cluster_of(4, replication=2) as cluster:

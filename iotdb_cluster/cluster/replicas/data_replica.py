@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from iotdb_cluster.cluster.multiraft import ApplyOutcome
+from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
 from iotdb_cluster.cluster.replicas.damage import ReplicaDamage
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.data.entries import has_points
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import ConfState, Entries, EntryType, RaftSnapshot, SnapshotNotReady
+from iotdb_cluster.storage import ShardId
 
 
 class DataMachine:
@@ -38,6 +39,15 @@ class DataMachine:
     def is_only_voter(self) -> bool:
         """Whether no other replica of the group exists."""
         return len(self.members.voters) <= 1
+
+    def awaits_copy(self, shard: ShardId, group: RaftGroup) -> bool:
+        """Return whether a shard lacks its files only because the replica is new, and has replayed an earlier move."""
+        return shard in self.data.store.missing and group.replica not in group.raw.configuration.voters
+
+    def damaged_shards(self, group: RaftGroup) -> dict[ShardId, str]:
+        """Return the reason for each corrupt shard that an operator should know of."""
+        corrupt = self.data.corrupt_shards()
+        return {shard: reason for shard, reason in corrupt.items() if not self.awaits_copy(shard, group)}
 
     def apply(self, entries: Entries) -> list[ApplyOutcome]:
         payloads = entries.data

@@ -145,7 +145,8 @@ class ShardRepair:
                 continue
             holders = [other for other in others if shard not in corrupt_by_node.get(other, ())]
             sources = [other for other in holders if other in responses]
-            error = await self._repair(group, data, shard, sources) if sources else None
+            is_awaited = machine.awaits_copy(shard, group)
+            error = await self._repair(group, data, shard, sources, is_awaited=is_awaited) if sources else None
             # A copy that only lacks space is no reason to give up any points.
             if shard in damage.accepted and shard in data.store.corrupt and not isinstance(error, NoRoom):
                 error = await self._try_salvage(group, data, shard, corrupt_by_node) or error
@@ -192,13 +193,14 @@ class ShardRepair:
         return None
 
     async def _repair(
-        self, group: RaftGroup, data: DataGroup, shard: ShardId, others: Collection[int]
+        self, group: RaftGroup, data: DataGroup, shard: ShardId, others: Collection[int], *, is_awaited: bool
     ) -> Exception | None:
         """Fetch a shard from the first of `others` that can provide it. Return the last error if none can."""
         reason = data.store.corrupt.get(shard)
         if reason is None:  # the shard was dropped while another one was fetched
             return None
-        logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
+        if not is_awaited:
+            logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
         candidates = set(others)
         failure = None
         for node in sorted(others, key=lambda node: (not self._is_healthy(node), node != group.leader_node)):
@@ -217,7 +219,10 @@ class ShardRepair:
                 if isinstance(error, NoRoom):  # the other copies have about the same size
                     break
             else:
-                logger.warning("group %d: shard %s is repaired with a copy from node %d", group.id, shard, node)
+                level, outcome = (
+                    (logging.INFO, "has arrived as") if is_awaited else (logging.WARNING, "is repaired with")
+                )
+                logger.log(level, "group %d: shard %s %s a copy from node %d", group.id, shard, outcome, node)
                 data.needs_checkpoint = True
                 await self._checkpointer.collect_garbage(group.id)
                 return None
