@@ -57,7 +57,7 @@ logger = logging.getLogger(__name__)
 
 PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 50_000
 PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one rewrites the current window
-TIME_SHARE = 1 / 3  # for the work of all views together, unless a client waits or windows would freeze
+TIME_SHARE = 1 / 3  # for all views together, and for all alerts, unless a client waits or windows would freeze
 ALERT_PAUSE_MS_MAX = 20_000  # so that a message follows its reading within 30 s
 ALERT_PAUSE_PER_DURATION = 20
 SHARED_PERIODS_MS = (PAUSE_MS_MIN, 2 * PAUSE_MS_MIN, ALERT_PAUSE_MS_MAX)  # each divides the next
@@ -284,7 +284,7 @@ class DerivedTableJobs:
             return result
         finally:
             progress.demand = 1 if result is not None and not result.is_complete else refresher.busy_ms / LAG_TARGET_MS
-            share = fair_share(TIME_SHARE, (other.demand for other in self.progress.values() if other is not progress))
+            share = fair_share(TIME_SHARE, self._rival_demands(progress))
             charged_ms = refresher.busy_ms
             if progress.is_taking_over and result is not None and result.current_busy_ms is not None:
                 progress.is_taking_over = False
@@ -293,6 +293,15 @@ class DerivedTableJobs:
             if result is None:  # it has probably waited for another node, and not worked
                 rest_ms = min(rest_ms, refresher.busy_ms)
             progress.rested_ms = self._clock.monotonic_ms() + rest_ms
+
+    def _rival_demands(self, progress: RefreshProgress) -> Iterator[float]:
+        """Yield the demands of the other views, or of the other alerts.
+
+        Alerts have a share of their own. They never rest for long, so a common one would be saved by the views alone.
+        """
+        for other in self.progress.values():
+            if other is not progress and other.table.has_windows == progress.table.has_windows:
+                yield other.demand
 
     def _interruption(self, progress: RefreshProgress) -> Interruption:
         since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms

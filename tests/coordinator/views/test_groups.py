@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.alerts.refresher import AlertRefresher
 from iotdb_cluster.coordinator.jobs.time_shares import SharedClock, fair_share
 from iotdb_cluster.coordinator.views import changes, parts, ranges, trackers
+from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
 from iotdb_cluster.data.change_tracking import ClaimChanges
@@ -252,6 +254,29 @@ def test_views_that_work_at_once_are_charged_that_time_once(
         trial.run(asyncio.sleep(10))
         counts.append(len(queries))
     assert (counts[7], counts[-1]) == (2, 4)  # charged all 30 s, the second view would rest for 150 s
+
+
+def test_costly_alerts_take_nothing_from_the_share_of_views(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refresh = AlertRefresher.refresh
+
+    async def costly_refresh(refresher: AlertRefresher, interruption: Interruption) -> ranges.RefreshResult:
+        result = await refresh(refresher, interruption)
+        refresher.busy_ms = 5_000
+        return result
+
+    monkeypatch.setattr(AlertRefresher, "refresh", costly_refresh)
+    sql(CREATE_HOURLY.replace("avg", "median"))
+    for limit in range(6):
+        sql(f"CREATE ALERT above_{limit} ON meters WHEN kw > {limit}")
+        sql(f"REFRESH ALERT above_{limit}")
+    refreshed(sql)
+    queries = slow_down(monkeypatch, 10)
+    for step in range(18):
+        insert(sql, [(step, "a", step)])
+        trial.run(asyncio.sleep(10))
+    assert len(queries) >= 4  # with a seventh of a third, the first rest would last 200 s
 
 
 def test_the_times_of_overlapping_jobs_add_up_to_the_busy_time() -> None:
