@@ -23,6 +23,7 @@ from iotdb_cluster.tables.senders import Sender
 from iotdb_cluster.tables.statements import RelationKind, check_kind
 
 _ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
+_NOT_GRANTED = "you lack this privilege. It needs a grant with WHERE, like your others, to limit it to your devices"
 _NOT_COVERED = (
     "your grants by tag do not cover it. It needs a grant with WHERE on tags that it has, or for a view with a query "
     "on its database and sources; one without WHERE would cover all its devices. A materialized view with the values "
@@ -83,7 +84,9 @@ class TableAccess:
         """
         text = denial_message(privilege, scope)
         if self._tag_grants() and privilege != TablePrivilege.CREATE:
-            reason = _NOT_COVERED if by_tag else _ALL_DEVICES_NEEDED
+            held = {grant.privilege for grants in self._tag_grants() for grant in grants.options}
+            not_granted = _NOT_GRANTED if held.isdisjoint(privilege.split()) else _NOT_COVERED
+            reason = not_granted if by_tag else _ALL_DEVICES_NEEDED
             text = f"No permissions for this operation ({privilege} ON {scope.sql_name}): {reason}"
         elif by_tag and self._node.meta.state.auth.has_tag_grants:  # a new customer has no grant yet
             text += ", with WHERE unless the user is meant to have all its devices"

@@ -38,14 +38,16 @@ _UNSUPPORTED = (
 )
 
 
-def _new_credential(word: Token) -> str:
+def _new_credential(word: Token, noun: str) -> str:
     """Unquote a new user name, role name or password. Raises CallerError if it is too short or has white space."""
     text = unquote(word)
     if len(text) < NAME_CHARS_MIN:
         message = f"The length of name or password must be greater than or equal to {NAME_CHARS_MIN}"
-        raise CallerError(Status.ILLEGAL_PARAMETER, message)
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{message}: choose a longer {noun}")
     if any(map(str.isspace, text)):
-        raise CallerError(Status.ILLEGAL_PARAMETER, "The name or password cannot contain spaces")
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER, f"The name or password cannot contain spaces: choose another {noun}"
+        )
     return text
 
 
@@ -54,17 +56,17 @@ class AccountRules:
 
     def create_user(self, name: Token, password: Token) -> st.CreateUser:
         check_names(name, description=IDENTIFIER)
-        return st.CreateUser(_new_credential(name), _new_credential(password))
+        return st.CreateUser(_new_credential(name, "user name"), _new_credential(password, "password"))
 
     def drop_user(self, name: Token, behavior: DropBehavior) -> st.DropUser:
         return st.DropUser(unquote(name), behavior)
 
     def alter_user(self, name: Token, password: Token) -> st.AlterUser:
-        return st.AlterUser(unquote(name), _new_credential(password))
+        return st.AlterUser(unquote(name), _new_credential(password, "password"))
 
     def create_role(self, name: Token) -> st.CreateRole:
         check_names(name, description=IDENTIFIER)
-        return st.CreateRole(_new_credential(name))
+        return st.CreateRole(_new_credential(name, "role name"))
 
     def drop_role(self, name: Token, behavior: DropBehavior) -> st.DropRole:
         return st.DropRole(unquote(name), behavior)

@@ -94,6 +94,23 @@ def test_denials_do_not_advise_lifting_the_limit(trial: Trial, root: SqlSession,
     assert "No permissions" in refusal(acme, "ALTER TABLE rooms DROP COLUMN v")
 
 
+def test_a_denial_names_a_privilege_that_no_grant_has(root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "(DELETE ON plant.rooms): you lack this privilege" in refusal(acme, "DELETE FROM rooms")
+
+
+@pytest.mark.parametrize(
+    ("statement", "advice"),
+    [
+        ("CREATE ROLE ops", "a longer role name"),
+        ("CREATE USER bob 'long-password'", "a longer user name"),
+        ("CREATE USER robert 'abc'", "a longer password"),
+    ],
+)
+def test_a_refused_account_names_the_word_that_is_too_short(root: SqlSession, statement: str, advice: str) -> None:
+    assert advice in refusal(root, statement)
+
+
 def test_a_write_to_a_dropped_table_says_that_it_is_missing(trial: Trial, root: SqlSession, acme: SqlSession) -> None:
     root(f"GRANT INSERT {NORTH} TO USER acme")
     root("DROP TABLE rooms")
