@@ -18,10 +18,10 @@ import pytest
 
 from bench.harness.link_ends import now_ms
 from bench.harness.relay import Relay
-from bench.stream.alerts import webhook
 from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE, ROOT, assert_equal_replicas, extract
 from tests.support.commands import run_iotdb
 from tests.support.http_calls import HttpCaller
+from tests.support.message_sinks import WebhookSink
 from tests.support.processes import Processes
 from tests.support.write_interfaces import until
 
@@ -133,17 +133,17 @@ def stored_rooms(center: Processes, database: str) -> list[tuple[int, str, float
     return [(int(row["time"]), row["unit"], float(row["temp"])) for row in rows]
 
 
-def reported(messages: list[tuple[float, Any]]) -> dict[tuple[str, str], list[list[str]]]:
+def reported(webhook: WebhookSink) -> dict[tuple[str, str], list[list[str]]]:
     """Return the states that a webhook has been told of each episode, by alert and unit. Repetitions are left out."""
     states = defaultdict[tuple[str, str], dict[str, dict[str, None]]](dict)
-    for _, message in list(messages):
+    for message in list(webhook.bodies):
         for episode in message.get("episodes", []):
             by_id = states[message["alert"], episode["tags"]["unit"]]
             by_id.setdefault(episode["id"], {})[episode["state"]] = None
     return {key: [list(told) for told in by_id.values()] for key, by_id in states.items()}
 
 
-def check_messages(messages: list[tuple[float, Any]], ticks: int) -> None:
+def check_messages(webhook: WebhookSink, ticks: int) -> None:
     """Check that each alert has reported one episode for each room, and has brought it to its present state."""
     expected = {
         (f"cold.{alert}", f"u{tick}"): ["ended" if tick < ticks - EPISODE_TICKS else "open"]
@@ -152,13 +152,13 @@ def check_messages(messages: list[tuple[float, Any]], ticks: int) -> None:
     }
 
     def last_states() -> dict[tuple[str, str], list[str]]:
-        return {key: [told[-1] for told in episodes] for key, episodes in reported(messages).items()}
+        return {key: [told[-1] for told in episodes] for key, episodes in reported(webhook).items()}
 
     until(lambda: last_states() == expected, PATIENCE_S)
     assert last_states() == expected
-    sequences = {tuple(told) for (told,) in reported(messages).values()}
+    sequences = {tuple(told) for (told,) in reported(webhook).values()}
     assert sequences - {("ended",)} == {("open",), ("open", "ended")}
-    assert {message["type"] for _, message in messages} == {"episodes", "test"}
+    assert {message["type"] for message in webhook.bodies} == {"episodes", "test"}
 
 
 def check_screen(center: Processes, link: str) -> None:
@@ -232,17 +232,17 @@ def test_the_checklist_loses_no_row_message_or_snapshot(
     center, edge = new_cluster(nodes=3), new_cluster(nodes=1)
     previous_tree, devices = extract(PREVIOUS_RELEASE, tmp_path), Devices(center, edge)
     operator = Operator(center, tmp_path / "repository", monkeypatch)
-    with webhook() as (url, messages), closing(Relay([member.web_port for member in center.members])) as balancer:
+    with WebhookSink() as webhook, closing(Relay([member.web_port for member in center.members])) as balancer:
         operator.start(center, previous_tree)
         operator.start(edge, previous_tree)
-        sql(center, CENTER.format(url=url))
+        sql(center, CENTER.format(url=webhook.url))
         sql(edge, EDGE.format(port=balancer.port))
         ((link,),) = map(dict.values, sql(center, "SHARE SCREEN wall"))
         mistakes = make_mistakes(center)
         operator.in_repository(previous_tree, "set-schedule", "--every", "10s", "--keep-within", "1h")
 
         with devices.writing():
-            assert until(lambda: [["open", "ended"]] in reported(messages).values(), PATIENCE_S)
+            assert until(lambda: [["open", "ended"]] in reported(webhook).values(), PATIENCE_S)
             early_rooms = list(devices.rooms)
             for _ in range(2):  # the first may have begun before those rows
                 operator.wait_for_snapshot(previous_tree)
@@ -255,7 +255,7 @@ def test_the_checklist_loses_no_row_message_or_snapshot(
             operator.finish()
             operator.wait_for_snapshot(ROOT)
 
-        check_messages(messages, devices.ticks)
+        check_messages(webhook, devices.ticks)
         assert stored_rooms(center, "cold") == devices.rooms
         sql(edge, "FLUSH LINK center")
         rows = sql(center, "SELECT time, kw FROM fleet.meters ORDER BY time")
