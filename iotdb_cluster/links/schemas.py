@@ -107,10 +107,9 @@ def columns_by_sent_name(record: LinkedTable, table: Table) -> dict[str, TableCo
 
 def sent_private_tags(table: Table, columns: Mapping[str, TableColumn]) -> tuple[str, ...] | None:
     """Return the sent names of a table's private tags, or None if grants may cover it by any tag."""
-    if table.private_tags is None:
+    if (private := table.private_tag_names) is None:
         return None
-    ids = {table.tags[position].id for position in table.private_tags}
-    return tuple(name for name, column in columns.items() if column.id in ids)
+    return tuple(name for name, column in columns.items() if column.name in private)
 
 
 # --- at the center ----------------------------------------------------------------------------------------------------
@@ -168,7 +167,7 @@ def privacy_change(
     if private_tags is None:
         return None
     names = (site.tag, *(stored[name].name for name in private_tags if name in stored))
-    if table.private_tags is not None and all(table.tags[position].name in names for position in table.private_tags):
+    if (present := table.private_tag_names) is not None and present.issubset(names):
         return None
     return changes.LimitPrivateTags(table.database, table=table.name, tags=names)
 

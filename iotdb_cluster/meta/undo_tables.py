@@ -126,10 +126,8 @@ def _absorb(table: Table, interim: Table, number: int, names: Mapping[tuple[int,
         if not fits_category(column, table.by_name[name]):
             raise semantic_error(f"'{interim.full_name}' needs a column '{name}' of another category: rename that one")
         column_ids[column.id] = table.by_name[name].id
-    if interim.private_tags is not None:
-        table = private_tags.limited_copy(
-            table, {names[interim.id, interim.tags[at].id] for at in interim.private_tags}
-        )
+    if (private := interim.private_tag_names) is not None:
+        table = private_tags.limited_copy(table, {names[interim.id, interim.by_name[name].id] for name in private})
     table = structs.replace(table, has_truncated_times=table.has_truncated_times or interim.has_truncated_times)
     return _Absorption(table, interim, tuple(column_ids.items()))
 

@@ -488,11 +488,16 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"de
         private = msgspec.UNSET if self.derivation is None else self.derivation.private_tags
         return None if private is msgspec.UNSET else private
 
+    @property
+    def private_tag_names(self) -> set[str] | None:
+        """The names of the `private_tags`."""
+        if (private := self.private_tags) is None:
+            return None
+        return {tag.name for position, tag in enumerate(self.tags) if position in private}
+
     def are_private(self, tag_names: Iterable[str]) -> bool:
         """Return whether the rows that a condition on some tags selects reveal no source row outside that condition."""
-        if (private := self.private_tags) is None:
-            return True
-        return {tag.name for position, tag in enumerate(self.tags) if position in private}.issuperset(tag_names)
+        return (private := self.private_tag_names) is None or private.issuperset(tag_names)
 
     @property
     def owner(self) -> str | None:

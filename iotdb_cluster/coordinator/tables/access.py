@@ -83,10 +83,14 @@ class TableAccess:
         `by_tag` says whether a grant with a condition could permit the operation.
         """
         text = denial_message(privilege, scope)
-        if self._tag_grants() and privilege != TablePrivilege.CREATE:
-            held = {grant.privilege for grants in self._tag_grants() for grant in grants.options}
-            not_granted = _NOT_GRANTED if held.isdisjoint(privilege.split()) else _NOT_COVERED
-            reason = not_granted if by_tag else _ALL_DEVICES_NEEDED
+        if (held := self._tag_grants()) and privilege != TablePrivilege.CREATE:
+            wanted = privilege.split()  # it may name alternatives
+            if not by_tag:
+                reason = _ALL_DEVICES_NEEDED
+            elif any(grant.privilege in wanted for grants in held for grant in grants.options):
+                reason = _NOT_COVERED
+            else:
+                reason = _NOT_GRANTED
             text = f"No permissions for this operation ({privilege} ON {scope.sql_name}): {reason}"
         elif by_tag and self._node.meta.state.auth.has_tag_grants:  # a new customer has no grant yet
             text += ", with WHERE unless the user is meant to have all its devices"
