@@ -153,7 +153,7 @@ def test_new_replicas_report_no_damage_while_they_fetch_moved_shards(caplog: pyt
         while cluster.nodetool("migration")["change"] is not None:
             reports.append(cluster.nodetool("groups")["groups"])
             cluster.simulation.run(asyncio.sleep(0.05))
-        assert not any(row.get("corrupt") for rows in reports for row in rows)
+        assert not any(row["damaged"] for rows in reports for row in rows)
         assert "corrupt" not in caplog.text
         cluster.check()
 
