@@ -583,3 +583,23 @@ def test_a_set_of_tasks_has_the_same_order_in_every_run() -> None:
         with Simulation(1) as simulation:
             orders.append(simulation.run(order()))
     assert orders[0] == orders[1]
+
+
+def test_close_ends_the_tasks_that_a_call_from_outside_the_nodes_has_left() -> None:
+    """The cleanup of such a task would otherwise run in a garbage collection, and fail some later test."""
+
+    async def start(world: World) -> asyncio.Task[int]:
+        return asyncio.create_task(world.workers.run(int))
+
+    worlds: list[World] = []
+
+    async def serve(world: World) -> None:
+        worlds.append(world)
+        await asyncio.Event().wait()
+
+    with Simulation(1) as simulation:
+        simulation.add_node("a", serve)
+        simulation.run_until(1)
+        task = simulation.run(start(worlds[0]))
+        assert not task.done()
+    assert task.cancelled()

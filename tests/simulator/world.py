@@ -168,7 +168,7 @@ class Simulation:
         self._condition: Callable[[], bool] | None = None
         self._reached = False
         self._inspection_ms = 0.0
-        self._spawned: dict[asyncio.Task[Any], None] = {}
+        self._spawned: dict[asyncio.Task[Any], None] = {}  # the loop has only weak references to them
         self.loop.set_turn(self._turn)
 
     def __enter__(self) -> Simulation:
@@ -431,10 +431,11 @@ class Simulation:
         for name, node in self.nodes.items():
             if node.run is not None:
                 self.crash(name, power_cut=False)
-        for task in list(self._spawned):
-            task.cancel()
         self._failures.clear()
         for _ in range(CANCEL_TURNS):
+            # A test that calls a node's handler directly can start tasks that no node owns.
+            for task in asyncio.all_tasks(self.loop):
+                task.cancel()
             self.loop.call_soon(self.loop.stop)
             self.loop.run_forever()
             if not asyncio.all_tasks(self.loop):
