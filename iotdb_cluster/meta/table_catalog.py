@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -12,9 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.limits import (
     TABLE_COLUMNS_MAX,
-    TABLE_COMMENT_CHARS_MAX,
     TABLE_NAME_CHARS_MAX,
-    TABLE_TAGS_MAX,
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
@@ -22,6 +19,18 @@ from iotdb_cluster.meta import alerts, derived_tables, histories, private_tags, 
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
+from iotdb_cluster.meta.table_columns import (
+    check_comment,
+    check_name,
+    exceeds_quota,
+    with_changed_column,
+    with_columns,
+    with_line_columns,
+    with_line_source,
+    with_query_fields,
+    with_replaced_comments,
+    with_source_tags,
+)
 from iotdb_cluster.meta.table_encoding import FIELDS_OF_LEVEL_11, without_unset_fields
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
@@ -39,12 +48,10 @@ from iotdb_cluster.tables.catalog import (
     TableKind,
     ViewSource,
 )
-from iotdb_cluster.tables.column_quota import ColumnQuota
 from iotdb_cluster.tables.errors import (
     TableStatus,
     semantic_error,
     table_error,
-    unknown_column,
     unknown_database,
     unknown_table,
 )
@@ -224,7 +231,7 @@ class TableCatalog:
             return [], None
         if isinstance(change, changes.AddAlertTags):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.alert:
-                self._store(_with_source_tags(view, change.tags))
+                self._store(with_source_tags(view, change.tags))
             return [], None
         if isinstance(change, changes.DerivedStateChange):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.derivation is not None:
@@ -307,7 +314,7 @@ class TableCatalog:
             ttl_ms = database.ttl_of_policy(source.database, source.policy)
             _, new = self._create_table(changes.CreateTable(database.name, change.table, change.columns, ttl_ms), True)
         else:
-            new = _with_line_columns(old, change)
+            new = with_line_columns(old, change)
         if new is None:
             return [], None
         is_truncated = new.has_truncated_times or change.has_truncated_times
@@ -326,8 +333,8 @@ class TableCatalog:
             return [], None
         if old is not None and not (change.replace and old.view is not None):
             raise _table_exists_error(old)
-        _check_name(change.table, "table")
-        _check_comment(change.comment)
+        check_name(change.table, "table")
+        check_comment(change.comment)
         self._check_table_count(int(old is None))
         columns = change.columns
         if len({column.name for column in columns}) < len(columns):
@@ -381,7 +388,7 @@ class TableCatalog:
     def _define_derived_table(self, change: changes.DefineDerivedTable) -> tuple[list[Table], Table | None]:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
-            extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.derivation else old
+            extended = with_query_fields(old, change.columns) if change.may_add_fields and old.derivation else old
             view = self._store(derived_tables.replace_query(extended, change, self.tables_below))
             inherits = old.derivation and derived_tables.inherits_readings(
                 old.derivation, change.derivation, self.source_of(view)
@@ -435,11 +442,11 @@ class TableCatalog:
             return [], None
         if old is not None and not (change.replace and old.query is not None):
             raise _table_exists_error(old)
-        _check_name(change.table, "view")
-        _check_comment(change.comment)
+        check_name(change.table, "view")
+        check_comment(change.comment)
         for column in change.columns:
-            _check_name(column.name, "column")
-            _check_comment(column.comment)
+            check_name(column.name, "column")
+            check_comment(column.comment)
         if len(change.columns) > TABLE_COLUMNS_MAX:
             raise semantic_error(f"a view may have at most {TABLE_COLUMNS_MAX} columns")
         self._check_table_count(int(old is None))
@@ -564,7 +571,7 @@ class TableCatalog:
             case changes.RenameTable(new_name=name):
                 if (other := self.get(table.database, name)) is not None:
                     raise _table_exists_error(other)
-                _check_name(name, "table")
+                check_name(name, "table")
                 # The id stays, and with it the rows. Senders of line protocol do not follow the table to its new name.
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
@@ -574,16 +581,16 @@ class TableCatalog:
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
                 # Concurrent writes may have added some of the columns, or used up the quota.
                 added = [new for new in columns if not (skips and new.name in table.by_name)]
-                if _exceeds_quota(table, change, added):
+                if exceeds_quota(table, change, added):
                     return table
                 return with_columns(*reference_tables.with_dates(table, added))
             case changes.SetComment(column=None, comment=comment):
-                _check_comment(comment)
+                check_comment(comment)
                 return structs.replace(table, comment=comment)
             case changes.DropColumn() | changes.RenameColumn() | changes.SetComment():
-                return _with_changed_column(table, change)
+                return with_changed_column(table, change)
             case changes.ReplaceComments(comments=comments):
-                return _with_replaced_comments(table, comments)
+                return with_replaced_comments(table, comments)
             case changes.LimitPrivateTags(tags=names) if table.is_base_table:
                 return private_tags.limited_copy(table, names)
             case changes.SetColumnType(column=name, new_type=kind):
@@ -591,7 +598,7 @@ class TableCatalog:
             case changes.MarkTruncatedTimes():
                 return structs.replace(table, has_truncated_times=True)
             case changes.RecordLineSource():
-                return _with_line_source(table, change)
+                return with_line_source(table, change)
         raise semantic_error(f"{type(change).__name__} does not apply to a table")
 
     @property
@@ -714,10 +721,6 @@ def _table_exists_error(table: Table) -> Exception:
     return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{table.noun} '{table.full_name}' already exists")
 
 
-def _column_exists_error(name: str) -> Exception:
-    return table_error(TableStatus.COLUMN_ALREADY_EXISTS, f"column '{name}' already exists")
-
-
 def check_line_database_name(name: str) -> None:
     """Raise CallerError unless line protocol can create a database of this name."""
     if not _LINE_DATABASE_NAME.fullmatch(name):
@@ -725,141 +728,7 @@ def check_line_database_name(name: str) -> None:
         raise table_error(TableStatus.ILLEGAL_NAME, f"{name[:100]!r} is not a valid database name: {text}")
 
 
-def _check_name(name: str, kind: str) -> None:
-    if not 0 < len(name) <= TABLE_NAME_CHARS_MAX:
-        raise semantic_error(f"a {kind} name must have 1 to {TABLE_NAME_CHARS_MAX} characters, not {len(name)}")
-
-
-def _check_comment(comment: str | None) -> None:
-    if comment is not None and len(comment) > TABLE_COMMENT_CHARS_MAX:
-        raise semantic_error(f"a comment may have at most {TABLE_COMMENT_CHARS_MAX} characters")
-
-
-def _check_column(table: Table, column: TableColumn) -> None:
-    _check_name(column.name, "column")
-    _check_comment(column.comment)
-    if table.query is not None:  # its categories only describe its results
-        return
-    if table.is_reference:
-        reference_tables.check_column(table, column)
-    category = column.category
-    required = {Category.FIELD: column.type, Category.TIME: ClientType.TIMESTAMP}.get(category, ClientType.STRING)
-    if column.type is not required:
-        raise semantic_error(f"the {category.name} column '{column.name}' must have the type {required.name}")
-    if table.view is not None and category is Category.ATTRIBUTE:
-        raise semantic_error(f"a view cannot have the ATTRIBUTE column '{column.name}'")
-    if column.source is not None and (table.view is None or category is not Category.FIELD):
-        raise semantic_error(f"column '{column.name}' cannot have FROM: only the fields of a view can")
-    if column.source is None and table.view is not None and category is Category.FIELD:
-        raise semantic_error(f"'{table.full_name}' is a view: add its fields with ALTER VIEW")
-
-
 def with_owner(view: Table, owner: str) -> Table:
     if view.derivation is not None:
         return structs.replace(view, derivation=structs.replace(view.derivation, owner=owner))
     return view if view.query is None else structs.replace(view, query=structs.replace(view.query, owner=owner))
-
-
-def with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
-    """Return a table with further columns, which get new ids. Raises CallerError."""
-    names = set(table.by_name)
-    for column in added:
-        if column.name in names:
-            raise _column_exists_error(column.name)
-        names.add(column.name)
-        _check_column(table, column)
-    numbered = (structs.replace(column, id=number) for number, column in enumerate(added, table.next_column_id))
-    new = structs.replace(table, columns=(*table.columns, *numbered), next_column_id=table.next_column_id + len(added))
-    if sum(column.category is Category.TIME for column in new.columns) > 1:
-        raise semantic_error("a table can have only one TIME column")
-    if len(new.columns) > TABLE_COLUMNS_MAX or len(new.tags) > TABLE_TAGS_MAX:
-        raise semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
-    return new
-
-
-def _with_source_tags(alert: Table, tags: Sequence[str]) -> Table:
-    """Return an alert with the tags that its source has gained. A name that is taken gets underscores."""
-    for name in tags[len(alert.tags) :]:
-        free = next(name + "_" * count for count in itertools.count() if name + "_" * count not in alert.by_name)
-        alert = with_columns(alert, [TableColumn(free, ClientType.STRING, Category.TAG)])
-    return alert
-
-
-def _with_query_fields(view: Table, results: Sequence[TableColumn]) -> Table:
-    """Return a materialized view with the further fields of a new query, and all columns in the order of its results.
-
-    A column keeps its id, and so its stored values. It is widened if the new query needs that.
-    """
-    added = [column for column in results if column.category is Category.FIELD and column.name not in view.by_name]
-    types = {old.id: new.type for new in results if (old := view.by_name.get(new.name)) is not None}
-    extended = with_columns(with_wider_fields(view, types), added)
-    positions = {column.name: position for position, column in enumerate(results)}
-    columns = sorted(extended.columns, key=lambda column: positions.get(column.name, len(results)))
-    reordered = structs.replace(extended, columns=tuple(columns))
-    if reordered.tags != view.tags and all(tag.name in positions for tag in view.tags):  # they form the device's path
-        raise semantic_error(f"the new query of '{view.full_name}' must select the tags in the same order as before")
-    return reordered
-
-
-def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | None:
-    """Return the table with the declared columns, or None if their names or keys have been used differently."""
-    columns, added = dict(table.by_name), []
-    names = {(column.spelling, column.category, column.type): column.name for column in table.columns}
-    for new in change.columns:
-        old = columns.get(new.name)
-        if names.get((new.spelling, new.category, new.type), new.name) != new.name:
-            return None
-        if old is None and change.adds_columns:
-            added.append(new)
-        elif old is None or (old.type, old.category) != (new.type, new.category):
-            return None
-        elif old.spelling is None:
-            columns[new.name] = structs.replace(old, spelling=new.spelling, typed_weeks=())
-        elif old.spelling != new.spelling:
-            return None
-    if added and table.history_source:
-        raise histories.fixed_columns_error(table)
-    if _exceeds_quota(table, change, added):
-        return None
-    return with_columns(structs.replace(table, columns=tuple(columns.values())), added)
-
-
-def _exceeds_quota(table: Table, change: changes.AddColumns | changes.DeclareLines, added: list[TableColumn]) -> bool:
-    """Repeat the coordinator's check, which could not count the columns of concurrent writes."""
-    account = change.limited_account
-    return account is not msgspec.UNSET and ColumnQuota(account, table.columns).take(added) is not None
-
-
-def _with_line_source(table: Table, change: changes.RecordLineSource) -> Table:
-    if table.spelling not in (None, change.measurement):
-        return table
-    spellings = {key.lower(): key for key in change.keys}
-    columns = (structs.replace(old, spelling=old.spelling or spellings.get(old.name)) for old in table.columns)
-    is_truncated = table.has_truncated_times or change.has_truncated_times
-    return structs.replace(table, columns=tuple(columns), spelling=change.measurement, has_truncated_times=is_truncated)
-
-
-def _with_replaced_comments(table: Table, comments: Iterable[tuple[str, str | None, str]]) -> Table:
-    new = {(name, expected): comment for name, expected, comment in comments}
-    columns = (structs.replace(old, comment=new.get((old.name, old.comment), old.comment)) for old in table.columns)
-    return structs.replace(table, columns=tuple(columns))
-
-
-def _with_changed_column(table: Table, change: changes.DropColumn | changes.RenameColumn | changes.SetComment) -> Table:
-    old = table.by_name.get(change.column or "")
-    if old is None or old not in table.visible_columns:
-        if isinstance(change, changes.SetComment) or not change.if_column_exists:
-            raise unknown_column(change.column or "")
-        return table
-    if isinstance(change, changes.DropColumn):
-        if old.category in (Category.TAG, Category.TIME):
-            raise semantic_error(f"the {old.category.name} column '{old.name}' cannot be dropped")
-        return structs.replace(table, columns=tuple(column for column in table.columns if column is not old))
-    if isinstance(change, changes.SetComment):
-        new = structs.replace(old, comment=change.comment)
-    elif change.new_name in table.by_name:
-        raise _column_exists_error(change.new_name)
-    else:
-        new = structs.replace(old, name=change.new_name, spelling=None)
-    _check_column(table, new)
-    return structs.replace(table, columns=tuple(new if column is old else column for column in table.columns))

@@ -15,7 +15,8 @@ from iotdb_cluster.meta.grant_changes import end_unsupported_sharing
 from iotdb_cluster.meta.links import Links, linked_tables
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.records import NO_OWNER
-from iotdb_cluster.meta.table_catalog import TableCatalog, with_columns, with_owner
+from iotdb_cluster.meta.table_catalog import TableCatalog, with_owner
+from iotdb_cluster.meta.table_columns import with_columns
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import ColumnTarget, DroppedColumn, DroppedTables, Grantee, TableMerge, UndoRecord
 from iotdb_cluster.meta.undo_refusals import refusal
