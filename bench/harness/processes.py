@@ -305,12 +305,12 @@ class Processes:
         return "\n".join(parts)
 
 
-def run_tool(name: str, *arguments: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
-    """Run a subcommand of `iotdb` and capture its output."""
+def run_tool(name: str, *arguments: str, timeout_s: float = 60, tree: Path = ROOT) -> subprocess.CompletedProcess[str]:
+    """Run a subcommand of `iotdb` from a source tree, and capture its output."""
     return subprocess.run(
         [sys.executable, "-m", "iotdb_cluster", name, *arguments],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        cwd=tree,
+        env={**os.environ, "PYTHONPATH": str(tree)},
         capture_output=True,
         text=True,
         timeout=timeout_s,

@@ -2,13 +2,12 @@
 
 import csv
 import io
-import json
 import re
 import tarfile
 from collections import Counter
 from contextlib import closing
+from functools import partial
 from pathlib import Path
-from typing import Any
 from urllib.request import urlopen
 
 import pytest
@@ -85,11 +84,7 @@ def check_alerts_and_screens(cluster: Processes, *, is_restored: bool) -> None:
 
     ((link,),) = rows_of(cluster, "SELECT link FROM vault")
     with closing(HttpCaller(cluster.loopback.current_members[-1].web_port)) as caller:
-
-        def ask(route: str, **body: object) -> tuple[int, Any]:
-            bearer = f"Bearer {link.partition('token=')[2]}"
-            return caller.call("POST", f"/console/screen/{route}", json.dumps(body), "", Authorization=bearer)
-
+        ask = partial(caller.ask_screen, link)
         if is_restored:
             status, refusal = ask("definition")
             assert (status, "is paused" in refusal["message"]) == (403, True)

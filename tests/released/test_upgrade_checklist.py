@@ -3,8 +3,6 @@
 import csv
 import io
 import json
-import subprocess
-import sys
 import threading
 import time
 from collections import defaultdict
@@ -17,6 +15,7 @@ from typing import Any
 import pytest
 
 from bench.harness.link_ends import now_ms
+from bench.harness.processes import run_tool
 from bench.harness.relay import Relay
 from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE, ROOT, assert_equal_replicas, extract
 from tests.support.commands import run_iotdb
@@ -60,15 +59,8 @@ def sql(cluster: Processes, statements: str) -> list[dict[str, str]]:
 
 def command(tree: Path, cluster: Processes, name: str, *words: object) -> str:
     """Run `iotdb doctor` or `iotdb nodetool` of a source tree, which must succeed, and return its output."""
-    arguments = [name, "-p", cluster.member(1).nodetool_port, *words]
-    run = subprocess.run(
-        [sys.executable, "-m", "iotdb_cluster", *map(str, arguments)],
-        cwd=tree,
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE_S,
-        check=False,
-    )
+    arguments = "-p", cluster.member(1).nodetool_port, *words
+    run = run_tool(name, *map(str, arguments), timeout_s=PATIENCE_S, tree=tree)
     # `doctor` exits with 2 for the default password, and for a repository on the nodes' disk.
     assert run.returncode in ((0, 2) if name == "doctor" else (0,)), run.stdout + run.stderr
     return run.stdout
@@ -163,17 +155,11 @@ def check_messages(webhook: WebhookSink, ticks: int) -> None:
 
 def check_screen(center: Processes, link: str) -> None:
     with closing(HttpCaller(center.member(2).web_port)) as caller:
-
-        def ask(route: str, **body: object) -> Any:
-            bearer = f"Bearer {link.partition('token=')[2]}"
-            status, response = caller.call(
-                "POST", f"/console/screen/{route}", json.dumps(body), "", Authorization=bearer
-            )
-            assert status == 200, response
-            return response
-
+        status, definition = caller.ask_screen(link, "definition")
+        assert status == 200, definition
         request = {"kind": "Groups", "by": "unit", "limit": 2, "offset": 0}
-        assert ask("chart-summary", charts=ask("definition")["charts"], request=request) == [["u0"], ["u1"]]
+        groups = caller.ask_screen(link, "chart-summary", charts=definition["charts"], request=request)
+        assert groups == (200, [["u0"], ["u1"]])
 
 
 class Operator:

@@ -39,6 +39,11 @@ class HttpCaller:
     def query(self, sql: str, **more: Any) -> Any:
         return self.call("POST", "/rest/v2/query", json.dumps({"sql": sql, **more}))[1]
 
+    def ask_screen(self, link: str, route: str, **body: object) -> tuple[int, Any]:
+        """Send a request of a shared screen, with the token of its link instead of a login."""
+        bearer = f"Bearer {link.partition('token=')[2]}"
+        return self.call("POST", f"/console/screen/{route}", json.dumps(body), "", Authorization=bearer)
+
     def close(self) -> None:
         self._connection.close()
 
