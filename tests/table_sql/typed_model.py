@@ -206,6 +206,8 @@ class Session:
         if parts is None or (len(parts[1]) < 19 and parts[2]):
             raise Unspecified
         clock, fraction, offset = parts.groups("")
+        if clock[11:13] == "24":  # which Python takes for the next midnight
+            raise Refused
         seconds = self.instant(datetime.fromisoformat(clock.replace("/", "-") + offset))
         return seconds + int(fraction.ljust(9, "0")) * self.per_second // 10**9
 
