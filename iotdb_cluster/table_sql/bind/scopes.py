@@ -292,6 +292,7 @@ class Workspace:
     group_weights: dict[str, str] = field(default_factory=dict)  # the same for a group that is one span; only for `avg`
     predicate_log: PredicateLog = field(default_factory=PredicateLog)
     has_column_patterns: bool = False  # the statement may call COLUMNS
+    has_checked_collations: bool = False  # once for the whole statement
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None
     catalog: SessionCatalog | None = None

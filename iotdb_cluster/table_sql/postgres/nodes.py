@@ -67,9 +67,9 @@ from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, 
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
 from iotdb_cluster.table_sql.functions.registry import SCALARS, postgres_functions
 from iotdb_cluster.table_sql.parse.literals import string_content
-from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.parse.parser import Conversion, UnaryPlus, operands, unsupported_node
 from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers, is_number
+from iotdb_cluster.table_sql.postgres.collations import collate
 from iotdb_cluster.table_sql.postgres.math_functions import bitwise_not
 from iotdb_cluster.table_sql.postgres.numerics import fixed_scale
 from iotdb_cluster.table_sql.postgres.patterns import PATTERN_NODES
@@ -86,7 +86,6 @@ GUARD_CHARS_MAX = 500  # length of a condition that may be repeated to protect a
 _BOUNDED = (*COMPARISONS, exp.Between)
 _TIME_NAMES = ("timestamptz", "timestamp", "date")
 _RELATIVE_DAYS = {"yesterday": -1, "today": 0, "tomorrow": 1}
-_BYTE_ORDER_COLLATIONS = ("default", "C", "POSIX", "ucs_basic")
 
 
 def _needs_context(text: str) -> bool:
@@ -312,12 +311,6 @@ def _guarded(compiler: SqlCompiler, tests: Sequence[SqlValue], *, is_or: bool) -
     return combine(guarded)
 
 
-def _collate(compiler: SqlCompiler, node: exp.Collate) -> SqlValue:
-    if decode_names(node.expression.name) not in _BYTE_ORDER_COLLATIONS:
-        raise unsupported(f"the collation {node.expression.name}")
-    return compiler.value(node.this)
-
-
 def _nullif(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     """Translate nullif, whose result has the type in which = takes the first argument."""
     rules = rules_of(compiler)
@@ -385,5 +378,5 @@ POSTGRES_NODES: dict[type, Callable[[SqlCompiler, Any], SqlValue]] = {
     exp.Between: _between,
     exp.And: _connective,
     exp.Or: _connective,
-    exp.Collate: _collate,
+    exp.Collate: collate,
 }

@@ -26,6 +26,9 @@ SELECT id FROM readings ORDER BY id OFFSET 1 LIMIT 2
 SELECT 2 ^ 3 ^ 2, -2 ^ 2, 2 * 3 ^ 2, 'a' || 1 + 2, 1 + 2 & 6, ~1 + 1, 1 << 31, 7 / -2, -7 % 2, NOT 1 = 2, 1 = 1 IS NULL, -1::text::int
 SELECT 'a' || NULL, concat(NULL, NULL), concat(true, 1.50), true || 'x', NULL::bool IS UNKNOWN, 1 ISNULL, 1 NOTNULL
 SELECT 'p_1' LIKE 'p\_%', 'px1' LIKE 'p\_%', regexp_like('px1', 'x'), 'a' OPERATOR(pg_catalog.~) '^a$' COLLATE "C", substring('abc' FOR 2)
+SELECT upper(note) COLLATE "C", lower(note COLLATE "default"), note COLLATE "C" ~ '^p' FROM readings WHERE upper(site) COLLATE "C" > 'A' ORDER BY lower(note) COLLATE "C", id
+SELECT upper(note) FROM (SELECT note FROM readings ORDER BY note COLLATE "C", id LIMIT 20) s
+SELECT max(x) FROM (SELECT note COLLATE "C" AS x FROM readings) s
 SELECT id FROM readings WHERE (meter, time) IN (SELECT meter, max(time) FROM readings GROUP BY 1) ORDER BY 1
 SELECT (meter, n) NOT IN (SELECT meter, code FROM events), (n, site) > (3, 'north') FROM readings ORDER BY id
 SELECT count(*) FROM readings WHERE random() < 1
