@@ -199,3 +199,10 @@ def test_group_by_variation_puts_nan_in_its_own_group() -> None:
     database.create("root.s.d.v", DataType.DOUBLE)
     database.points["root.s.d.v"] = dict(enumerate((1.0, 1.5, float("nan"), 2.0, 2.5)))
     assert table(database, "SELECT count(v) FROM root.s.d GROUP BY VARIATION(v, 1)") == [(0, 2), (2, 1), (3, 2)]
+
+
+def test_group_by_variation_separates_infinite_and_distant_values() -> None:
+    database = NaiveDatabase()
+    database.create("root.s.d.v", DataType.DOUBLE)
+    database.points["root.s.d.v"] = dict(enumerate((float("inf"), float("inf"), 1e308, -1e308, -1e308)))
+    assert table(database, "SELECT count(v) FROM root.s.d GROUP BY VARIATION(v, 1)") == [(0, 1), (1, 1), (2, 1), (3, 2)]

@@ -164,7 +164,8 @@ class _ByVariation:
     def _is_within_delta(self, numbers: Array, has_key: Array) -> Array:
         if self._first_key is None:
             return ~has_key
-        matches: Array = has_key & (np.abs(numbers - self._first_key) <= self._delta)
+        with np.errstate(invalid="ignore", over="ignore"):  # a distance of NaN or infinity is not within it
+            matches: Array = has_key & (np.abs(numbers - self._first_key) <= self._delta)
         return matches
 
     def keeps(self, sizes: Int64Array) -> Array:
