@@ -45,8 +45,8 @@ def _check_statement(compiler: SqlCompiler, statement: exp.Expr) -> None:
     for node in statement.find_all(exp.Collate) if affected else ():
         if _is_ascii(node) and _may_reach(node, affected):
             raise unsupported(
-                'COLLATE "C" on text that may reach upper, lower, initcap, ILIKE or a regular expression with classes '
-                "or cases (write it in the sort key or comparison instead)"
+                'COLLATE "C" outside a sort key or comparison, on text that may reach upper, lower, initcap, ILIKE or '
+                "a regular expression with classes or cases,"
             )
 
 
