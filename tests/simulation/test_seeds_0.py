@@ -17,3 +17,7 @@ def test_cluster_stays_linearizable_under_random_faults(seed: int) -> None:
 
 def test_a_node_that_stops_during_a_ping_leaves_no_unretrieved_failure() -> None:
     run_seed(2166)
+
+
+def test_a_damaged_leader_and_a_lagging_follower_recover_when_the_intact_replica_returns() -> None:
+    run_seed(1799600004)

@@ -84,6 +84,23 @@ class ProgressChecker:
         for count in range(1, len(self._running) + 1):
             yield from filter(self._is_healthy_majority, combinations(sorted(self._running), count))
 
+    def _awaits_intact_replica(self, names: Sequence[str]) -> bool:
+        """Return whether a leader among these nodes has a majority only with a snapshot, but has a corrupt shard.
+
+        That shard is then intact on none of them, so the group has two faulty replicas.
+        """
+        nodes = [self._running[name] for name in names]
+        replicas = [group for node in nodes for group in node.replicas()]
+        for node in nodes:
+            for group in node.replicas():
+                machine = node.context.machines.get(group.id)
+                if group.leads and machine is not None and machine.data.store.corrupt:
+                    logs = [other.raw.core.log for other in replicas if other.id == group.id]
+                    within_log = sum(log.last_index + 1 >= group.raw.core.log.first_index for log in logs)
+                    if 2 * within_log <= len(group.voter_nodes()):
+                        return True
+        return False
+
     # --- probes -------------------------------------------------------------------------------------------------------
 
     async def run(self, should_stop: Callable[[], bool]) -> None:
@@ -105,6 +122,8 @@ class ProgressChecker:
         while not probe.done() and self._is_healthy_majority(majority):
             elapsed_ms = simulation.now_ms - began_ms
             if elapsed_ms > PROGRESS_MS:
+                if self._awaits_intact_replica(majority):
+                    break
                 raise AssertionError(
                     f"no progress: {register.series} was not written and read through {name} in {PROGRESS_MS} ms, "
                     f"although {', '.join(majority)} are healthy and connected ({self._clients.refusals})"
@@ -127,13 +146,19 @@ class ProgressChecker:
 
     async def check_all(self, names: Sequence[str]) -> None:
         """Check that every series can be written and read through each of these nodes, within `PROGRESS_MS`."""
+        is_wanted = True
         probes = {
-            f"{register.series} through {name}": self._simulation.spawn(self._write_and_read(name, register))
+            f"{register.series} through {name}": self._simulation.spawn(
+                self._write_and_read(name, register, lambda: is_wanted)
+            )
             for name in names
             for register in self._clients.registers
         }
         await asyncio.wait(probes.values(), timeout=PROGRESS_MS / 1000)
         if waiting := [target for target, probe in probes.items() if not probe.done()]:
-            raise AssertionError(
-                f"not live: no write and read of {waiting} in {PROGRESS_MS} ms ({self._clients.refusals})"
-            )
+            if not self._awaits_intact_replica(names):
+                raise AssertionError(
+                    f"not live: no write and read of {waiting} in {PROGRESS_MS} ms ({self._clients.refusals})"
+                )
+            is_wanted = False
+            await asyncio.wait(probes.values())
