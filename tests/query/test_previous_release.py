@@ -53,6 +53,13 @@ def test_0_13_query_with_0_12_syntax_keeps_strict_literal_types(database: NaiveD
         table(database, "SELECT abs(v) FROM root.p.d WHERE v > 2.5", V0_13)
 
 
+@pytest.mark.parametrize("dialect", [V0_13, V1_0])
+def test_a_number_is_no_condition(database: NaiveDatabase, dialect: Dialect) -> None:
+    database.points["root.p.d.v"] = {10: 0, 20: 0, 30: 1}  # which would do as positions of rows
+    with pytest.raises(CallerError, match="WHERE clause should be BOOLEAN, actual data type: INT32"):
+        table(database, "SELECT v FROM root.p.d WHERE v", dialect)
+
+
 @pytest.mark.parametrize(("prefix", "checked"), [("root.p.**", []), ("root.p.*", ["root.p.*.v"])])
 def test_0_13_query_with_double_wildcard_skips_the_pattern_privilege_check(prefix: str, checked: list[str]) -> None:
     privileges = QueryPrivileges(AuthState(), "user", V0_13, parse(f"SELECT v FROM {prefix}", ParseContext(), V0_13))

@@ -28,6 +28,7 @@ REGRESSIONS = (
     "SELECT max_value(d) FROM root.** GROUP BY ([0, 9), 3ms), LEVEL = 1 ORDER BY __endTime",
     "SELECT f * 1e400, heat FROM root.** FILL(LINEAR)",
     "SELECT d FROM root.db.* SLIMIT 1 SOFFSET 9223372036854775807",
+    "SELECT s FROM root.db.a WHERE x",
 )
 ROUND_STATEMENTS = 1_500  # per node, since the statements gradually delete its data
 

@@ -126,6 +126,7 @@ def compile_condition(clause: Expression | None, find: SeriesFinder, *, stored: 
         return CompiledCondition(intervals)
     if isinstance(clause, Untyped):
         tests = UntypedCompiler(find, filtering=True).values(clause.child)
+        _check_row_tests(tests)
         return CompiledCondition(intervals, all_of(tests)) if tests else CompiledCondition(())
     where = simplify_condition(clause, lambda path: bool(find(path)))
     if where is None:
@@ -138,13 +139,17 @@ def compile_condition(clause: Expression | None, find: SeriesFinder, *, stored: 
     values = ExpressionCompiler(find, filtering=True, stored=stored, cast_error_code=cast_error_code).values(where)
     if not values:
         return CompiledCondition(())
-    check_boolean(values, "WHERE")
-    for value in values:
-        if call := next((leaf for leaf in value.leaves if isinstance(leaf, SeriesCall)), None):
-            raise invalid_query(f"{call.name} is computed over a whole series and cannot be used in WHERE; DIFF can")
-        if not value.leaves and not value.reads_time:
-            raise invalid_query("Constant column is not supported.")
+    _check_row_tests(values)
+    if any(not value.leaves and not value.reads_time for value in values):
+        raise invalid_query("Constant column is not supported.")
     return CompiledCondition(intervals, all_of(values))
+
+
+def _check_row_tests(tests: Sequence[CompiledValue]) -> None:
+    """Raise CallerError unless each test of a WHERE clause gives true, false or null for a row."""
+    check_boolean(tests, "WHERE")
+    for call in (leaf for test in tests for leaf in test.leaves if isinstance(leaf, SeriesCall)):
+        raise invalid_query(f"{call.name} is computed over a whole series and cannot be used in WHERE; DIFF can")
 
 
 def is_pushable_condition(where: Expression, *, stored: bool) -> bool:
