@@ -1,5 +1,7 @@
 """The replay that the histories of undos are compared with. No cluster runs here."""
 
+import pytest
+
 from tests.installation.undoing import effects
 from tests.installation.undoing.effects import Selection
 from tests.installation.undoing.model import Effect, Entry, History, Named, State, View
@@ -47,6 +49,16 @@ def test_a_table_that_was_renamed_into_place_must_leave_before_the_old_one_retur
     assert not history.without(drop).has_unique_names
     history.append(Entry("", effects.rename_table(NEW_METERS, "aside")))
     assert _values(history.without(drop)) == [("aside", 0, 1), ("meters", 0, 5), ("meters", 1, 7)]
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_table_that_was_set_aside_can_be_merged_after_all_unless_it_was_restored(is_restored: bool) -> None:
+    history = _history(effects.drop_tables([METERS]), effects.write(NEW_METERS, {(2, "a"): {NEW_KW: 9}}))
+    history.keep_separate([NEW_METERS] if is_restored else [])
+    history.set_aside(NEW_METERS)
+    assert not history.without(history.entries[1]).has_unique_names
+    history.offer_for_merging(NEW_METERS)
+    assert history.without(history.entries[1]).has_unique_names is not is_restored
 
 
 def test_a_merge_finds_no_empty_cell_without_the_delete() -> None:

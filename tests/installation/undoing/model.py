@@ -180,13 +180,27 @@ class History:
     def __init__(self, *, is_tree: bool) -> None:
         self.entries: list[Entry] = []
         self.state = State(is_tree, set(), {})
+        self._only_set_aside: set[int] = set()  # the separate tables and columns that were not restored or given up
 
     def append(self, entry: Entry) -> None:
         self.entries.append(entry)
         entry.effect(self.state)
 
     def keep_separate(self, objects: Iterable[Named]) -> None:
-        self.state.separate.update(self.state.resolve(each.id) for each in objects)
+        ids = {self.state.resolve(each.id) for each in objects}
+        self.state.separate |= ids
+        self._only_set_aside -= ids
+
+    def set_aside(self, named: Named) -> None:
+        if (object_id := self.state.resolve(named.id)) not in self.state.separate:
+            self.state.separate.add(object_id)
+            self._only_set_aside.add(object_id)
+
+    def offer_for_merging(self, named: Named) -> None:
+        """Reverse `set_aside`: what was in the way of one undo may belong to what another brings back."""
+        if (object_id := self.state.resolve(named.id)) in self._only_set_aside:
+            self.state.separate.remove(object_id)
+            self._only_set_aside.remove(object_id)
 
     def replay(self, effects: Iterable[Effect | None]) -> State:
         state = State(self.state.is_tree, set(self.state.separate), dict(self.state.aliases))

@@ -95,7 +95,9 @@ async def _rename(operator: Operator, advice: re.Match[str], *, sets_aside: bool
     table = operator.table_named(advice["table"])
     (column,) = operator.columns_of(table, [advice["column"]]) if advice["column"] else [None]
     if sets_aside:
-        operator.history.keep_separate([column or table.named])
+        operator.history.set_aside(column or table.named)
+    else:
+        operator.history.offer_for_merging(column or table.named)
     if column:
         await changes.rename_column(operator, table, column, advice["name"])
     else:
