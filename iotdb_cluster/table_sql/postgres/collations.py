@@ -1,7 +1,7 @@
 """Translates COLLATE, and refuses the statements in which it could change a result.
 
-All accepted collations sort by bytes. But except under `default`, only ASCII has letters, cases and spaces, and an
-expression passes its collation on to those that use its result, also through a subquery.
+All accepted collations sort by bytes. Under `C` and its synonyms, however, PostgreSQL knows only the letters and spaces
+of ASCII. An expression passes its collation on to those that use its result, also through a subquery.
 """
 
 from __future__ import annotations
