@@ -163,7 +163,12 @@ def test_refresh_through_rest_outlasts_the_query_timeout(
 
 @pytest.mark.parametrize(("hours", "meters"), [(1, "abcdefgh"), (9, "a")], ids=["groups", "windows"])
 def test_refresh_outlasts_the_timeout_of_a_slice_that_can_be_divided(
-    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, hours: int, meters: str
+    trial: Trial,
+    sql: SqlSession,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    hours: int,
+    meters: str,
 ) -> None:
     computed_rows = RollupReads.computed_rows
     timeouts = []
@@ -186,6 +191,7 @@ def test_refresh_outlasts_the_timeout_of_a_slice_that_can_be_divided(
     trial.run(calls.update(sql.service, sql.session, "REFRESH MATERIALIZED VIEW hourly"), limit_ms=HOUR)
     assert timeouts
     assert stored(sql) == rows
+    assert "is not current" not in caplog.text  # REFRESH would also outlast a failed refresh
 
 
 def test_timeouts_that_no_division_ends_are_reported(
