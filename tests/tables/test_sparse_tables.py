@@ -206,7 +206,8 @@ def test_the_last_values_of_many_devices_exclude_corrected_ones() -> None:
         sql("FLUSH")
         sql("UPDATE plant.bus SET s = NULL WHERE s > 8")
         expected = {(f"t{truck}", 3 + truck if truck < 6 else 2) for truck in range(12)}
-        assert set(sql("SELECT truck, last(s) FROM plant.bus GROUP BY 1")) == expected
+        for _ in range(3):  # the first query can take another path than later ones
+            assert set(sql("SELECT truck, last(s) FROM plant.bus GROUP BY 1")) == expected
 
 
 def test_devices_with_thousands_of_new_columns_share_the_entries_that_create_them() -> None:

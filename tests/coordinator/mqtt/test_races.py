@@ -52,6 +52,14 @@ def test_a_write_follows_its_table(trial: Trial, has_table: bool, owner: Any, fu
     assert fleet.rows() == [(0.5, 1.5)]
 
 
+def test_a_write_during_a_rename_is_stored_once(trial: Trial) -> None:
+    fleet = Fleet(trial, "lines")
+    with preceded_by(fleet, WriteService, "write_table_rows", f"ALTER TABLE {fleet.table} RENAME TO halls FORCE"):
+        assert fleet.publish({"a": 0.5}, user="root") == ["stored"]
+    tables = [name for name, *_ in fleet.sql(f"SHOW TABLES FROM {fleet.name}")]
+    assert {name: fleet.sql(f"SELECT a FROM {fleet.name}.{name}") for name in tables} == {"halls": [(0.5,)]}
+
+
 def test_a_write_that_runs_out_of_attempts_or_loses_its_attributes_is_not_acknowledged(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     fleet.add_field("model", "ATTRIBUTE")
