@@ -523,6 +523,19 @@ def test_view_catches_up_with_a_device_that_a_mistake_has_hidden(plant: Plant, m
     assert refreshed(plant.sql, "v") == [(plant.today, "a", 1), (plant.today, "b", 1)]
 
 
+def test_view_catches_up_with_a_device_that_was_hidden_during_its_first_fill(plant: Plant) -> None:
+    day = plant.today - 5 * DAY
+    for meter in "ab":
+        plant.tree(f"INSERT INTO root.grid.{meter} (time, kw) VALUES ({day}, 1.0)")
+    plant.tree("SET TTL TO root.grid.a 2d")
+    plant.sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
+    plant.sql("CREATE MATERIALIZED VIEW v AS SELECT date_bin(1d, time), meter, count(*) n FROM grid GROUP BY ALL")
+    assert refreshed(plant.sql, "v") == [(day, "b", 1)]
+    plant.tree("SET TTL TO root.grid.a 30d")
+    plant.wait(2_000)
+    assert refreshed(plant.sql, "v") == [(day, "a", 1), (day, "b", 1)]
+
+
 def test_a_restarted_node_does_not_follow_a_clock_that_its_only_peer_knows_to_be_wrong() -> None:
     with Trial(1, nodes=2, replication=2) as trial:
         trial.nodes[1].context.clock.machine.jump(YEARS_5)
