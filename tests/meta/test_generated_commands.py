@@ -23,8 +23,10 @@ LIMITS = {
     "meta.groups": {"SLOTS": SLOTS},
     "meta.losses": {"LOSSES_KEPT_MAX": 2, "RUNS_SHOWN_MAX": 2},
     "meta.members": {"PATHS_SHOWN_MAX": 1},
-    "meta.table_catalog": {"TABLES_MAX": 6, "TABLE_COLUMNS_MAX": 5, "TABLE_TAGS_MAX": 2, "MATERIALIZED_VIEWS_MAX": 2}
-    | {"TABLE_NAME_CHARS_MAX": 4, "TABLE_COMMENT_CHARS_MAX": 2, "DATABASE_SPELLINGS_MAX": 2, "EARLIER_LABELS_MAX": 2},
+    "meta.table_columns": {"TABLE_COLUMNS_MAX": 5, "TABLE_TAGS_MAX": 2}
+    | {"TABLE_NAME_CHARS_MAX": 4, "TABLE_COMMENT_CHARS_MAX": 2},
+    "meta.table_catalog": {"TABLES_MAX": 6, "TABLE_COLUMNS_MAX": 5, "MATERIALIZED_VIEWS_MAX": 2}
+    | {"TABLE_NAME_CHARS_MAX": 4, "DATABASE_SPELLINGS_MAX": 2, "EARLIER_LABELS_MAX": 2},
     "meta.saved_queries": {"SAVED_QUERIES_MAX": 3, "VIEW_DEPTH_MAX": 2},
     "meta.derived_tables": {"EXPIRED_PATHS_MAX": 2, "MISSED_RANGES_MAX": 2},
     "meta.links": {"LINKS_MAX": 2, "DROPPED_TABLES_MAX": 1, "GAPS_MAX": 2},
@@ -38,6 +40,7 @@ LIMITS = {
 }
 TIGHTER_LIMITS = {  # for every fourth log
     "meta.table_catalog": {"TABLES_MAX": 2, "TABLE_COLUMNS_MAX": 3},
+    "meta.table_columns": {"TABLE_COLUMNS_MAX": 3},
     "meta.saved_queries": {"SAVED_QUERIES_MAX": 1},
     "meta.sites": {"SITES_MAX": 1, "SITE_TABLES_MAX": 1},
 }
