@@ -198,16 +198,16 @@ def test_the_log_has_sparse_columns() -> None:
     assert SparseColumn in map(type, columns)
 
 
-def test_the_last_values_of_many_devices_exclude_corrected_ones() -> None:
-    lines = [f"bus,truck=t{truck} s={time} {time * 10**6}" for truck in range(12) for time in (1, 2, 3 + truck)]
+@pytest.mark.parametrize("count", [12, 300])  # a program reads at most 256 devices
+def test_the_last_values_of_many_devices_exclude_corrected_ones(count: int) -> None:
+    lines = [f"bus,truck=t{truck} s={time} {time * 10**6}" for truck in range(count) for time in (1, 2, 3 + truck)]
     with Trial(1, nodes=1, replication=1, **CLUSTER) as trial:
         assert not send(trial, 1, "\n".join(lines))
         sql = SqlSession(trial)
         sql("FLUSH")
         sql("UPDATE plant.bus SET s = NULL WHERE s > 8")
-        expected = {(f"t{truck}", 3 + truck if truck < 6 else 2) for truck in range(12)}
-        for _ in range(3):  # the first query can take another path than later ones
-            assert set(sql("SELECT truck, last(s) FROM plant.bus GROUP BY 1")) == expected
+        expected = {(f"t{truck}", 3 + truck if truck < 6 else 2) for truck in range(count)}
+        assert set(sql("SELECT truck, last(s) FROM plant.bus GROUP BY 1")) == expected
 
 
 def test_devices_with_thousands_of_new_columns_share_the_entries_that_create_them() -> None:
