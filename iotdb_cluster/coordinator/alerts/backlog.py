@@ -70,28 +70,33 @@ class BacklogRunner:
     async def run(self, work: PastWork, low: int, high: int) -> bool:
         """Evaluate the changes in [low, high]: the new ones, and then the others. Return whether none is left."""
         run, left_ms = partial(self._node.world.workers.run, pool=Pool.LONG), float(BACKLOG_MS)
+        is_done = True
         for is_new, changed in ((True, work.claim.new_changes), (False, work.claimed)):
             within = subtract(((low, high),), unite([work.result.refreshed, work.result.failed]))
             if not (backlogs := await run(backlogs_of, changed, work.claimed.by_device, within, is_new)):
                 continue
-            if left_ms <= 0:
-                return False
             async with self._permits.for_past(is_new=is_new) as is_held:
-                deadline = self._node.deadline(left_ms)
-                if not (is_held and await self._evaluate(work, backlogs, deadline)):
+                if not is_held:
                     return False
+                deadline = self._node.deadline(left_ms)
+                is_done &= await self._evaluate(work, backlogs, deadline)
                 left_ms = deadline.left_ms
-        return True
+        return is_done
 
     async def _evaluate(self, work: PastWork, backlogs: Sequence[_Backlog], deadline: Deadline) -> bool:
-        """Evaluate at least one slice, and further ones until a deadline. Return whether none is left."""
-        result, has_worked = work.result, False
+        """Evaluate slices until a deadline, and return whether none is left.
+
+        The first slice is evaluated even after the deadline. So is the first one of all devices, or a steady flow of
+        late rows would keep a fill from ever ending.
+        """
+        result, is_done = work.result, True
+        guaranteed = [backlogs[0], next((backlog for backlog in backlogs if backlog.selectors is None), None)]
         for backlog in backlogs:
             low = backlog.low
             while low <= backlog.high:
-                if has_worked and deadline.passed:
-                    return False
-                has_worked = True
+                if deadline.passed and not (low == backlog.low and backlog in guaranteed):
+                    is_done = False
+                    break
                 try:
                     high = await self._evaluate_slice(work, backlog._replace(low=low))
                 except CallerError as error:
@@ -102,7 +107,7 @@ class BacklogRunner:
                 done = subtract(((low, high),), () if backlog.selectors is None else work.claimed.common)
                 result.refreshed = unite([result.refreshed, done])
                 low = high + 1
-        return True
+        return is_done
 
     async def _evaluate_slice(self, work: PastWork, backlog: _Backlog) -> int:
         """Evaluate the beginning of a backlog, and return the last time of that slice.

@@ -113,6 +113,18 @@ def test_a_fill_delays_neither_the_present_nor_late_rows(trial: AlertTrial) -> N
     assert trial.sql("SELECT unit FROM hot ORDER BY time") == [("old",), ("new",)]
 
 
+def test_a_fill_advances_while_late_rows_use_up_every_round(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "BACKLOG_MS", 1)
+    monkeypatch.setattr(backlog, "FIRST_SLICE_LENGTH_MS", 10 * MINUTE)
+    monkeypatch.setattr(backlog, "SLICE_GROWTH_MAX", 1)
+    write_minutes(trial, "old", [0] * 100 + [9, 0])
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5")
+    for _ in range(60):
+        trial.write("late", *((age * MINUTE, 0) for age in range(15, 50)))
+        trial.wait(SECOND // 2)
+    assert trial.sql("SELECT unit FROM warm") == [("old",)]
+
+
 @pytest.mark.slow
 def test_an_unchanged_table_costs_no_rounds(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
     trial.write("waiting", (0, 9))
