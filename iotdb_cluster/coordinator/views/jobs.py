@@ -200,8 +200,11 @@ class DerivedTableJobs:
         while (
             self._services.scheduler.is_active
             and self.progress.get(progress.table.id) is progress
-            and self._delay_ms(progress) <= 0
+            and (delay_ms := self._delay_ms(progress)) <= ROUND_MS_MIN
         ):
+            if delay_ms > 0:  # the scheduler would start the job again only at its next poll
+                await asyncio.sleep(max(delay_ms, 1) / 1000)
+                continue
             number = self._begun = self._begun + 1
             failure = await self._attempt(progress, number)
             if failure is not None and failure != progress.failure and progress.table.id in self.progress:
