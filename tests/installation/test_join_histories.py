@@ -16,7 +16,9 @@ def _run(plan: Plan) -> Counter[str]:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(1, 4), range(4, 12), range(12, 20), range(20, 28)], ids=["few", "from4", "from12", "from20"]
+    "seeds",
+    [pytest.param(range(1, 4), id="few")]
+    + [pytest.param(range(first, first + 4), id=f"from{first}") for first in range(4, 28, 4)],
 )
 def test_views_equal_the_model(seeds: range) -> None:
     counts = sum((_run(Plan(seed)) for seed in seeds), Counter())

@@ -16,7 +16,7 @@ from tests.installation.joining.checks import check_park, until_current
 from tests.installation.joining.histories import Move, change_park, draw_move, set_up
 from tests.installation.joining.park import Operator, Park
 from tests.installation.model import Violation
-from tests.installation.sessions import Sessions
+from tests.installation.sessions import Sessions, until
 from tests.installation.simulated import SimulatedNodes, failing_on_logged_bugs
 from tests.installation.steps import faults, members
 from tests.installation.times import DAY, HOUR, MINUTE, WEEK
@@ -55,11 +55,18 @@ class Outcome(NamedTuple):
         return "\n".join([*self.lines, f"repeat it with: python -m tests.installation.joining {options}"])
 
 
-def _jump(operator: Operator, rng: Random) -> None:
-    """Advance all clocks, also those of nodes that join later."""
+async def _jump(operator: Operator, rng: Random) -> None:
+    """Advance all clocks, also those of nodes that join later. A node follows once the others confirm the step."""
     hours = rng.choice((1, 5, 13))
     operator.note(f"{hours} hours pass")
     world.WALL_START_MS += hours * HOUR
+    cluster = operator.edge.cluster
+
+    def follows(number: int) -> bool:
+        node = cluster.machines.nodes[number]
+        return node.built and abs(node.context.world.clock.wall_ms() - operator.now_ms()) < MINUTE
+
+    await until("the step of the clocks", lambda: all(map(follows, cluster.members)))
 
 
 async def pass_time(operator: Operator, rng: Random) -> None:
@@ -68,7 +75,7 @@ async def pass_time(operator: Operator, rng: Random) -> None:
         await operator.refresh_all()
     else:
         operator.park.unchecked.may_freeze_early = True
-    _jump(operator, rng)
+    await _jump(operator, rng)
 
 
 async def undo_after_freezing(operator: Operator, rng: Random) -> None:
@@ -76,7 +83,7 @@ async def undo_after_freezing(operator: Operator, rng: Random) -> None:
     table = rng.choice(operator.park.sources)
     async with moves.undoing(operator, table, writes.draw_correction(operator, rng, table).sql):
         await operator.refresh_all()
-        _jump(operator, rng)
+        await _jump(operator, rng)
         await operator.refresh_all()
 
 

@@ -159,6 +159,7 @@ async def _check_view(operator: Operator, name: str) -> None:
     _expect("a frozen window has changed", name, actual, stored, [key for key in changed if key not in recomputed])
 
     missed = set() if name in park.unchecked.recomputed else _missed_windows(operator, view)
+    missed &= _windows(_differing(actual, current))  # an UNDO ends the gaps that equal their query after all
     if unlisted := sorted(start for start in missed if not is_gap(start)):
         raise Violation("a frozen window lacks a change, and is no gap", f"{unlisted} of {name}: {listed}")
     was_frozen, view.frozen_before = view.frozen_before, frozen_before
