@@ -34,6 +34,7 @@ TESTED_ELSEWHERE.add(ROOT / "docs" / "influxdb-timescaledb.md")  # in tests/cli/
 TESTED_ELSEWHERE.add(ROOT / "docs" / "mqtt.md")  # its queries need its messages: tests/server/mqtt/test_recipes.py
 TESTED_ELSEWHERE.add(ROOT / "docs" / "replication.md")  # it needs three servers: tests/cli/test_replication_guide.py
 TESTED_ELSEWHERE.add(ROOT / "docs" / "recovery.md")  # its SQL needs its restores: tests/cli/test_recovery_guide.py
+TESTED_ELSEWHERE.add(ROOT / "docs" / "report-recipes.md")  # tests/coordinator/views/test_report_recipes.py
 PAGES = [ROOT / "README.md", *sorted(set((ROOT / "docs").glob("*.md")) - TESTED_ELSEWHERE)]
 BLOCK = re.compile(r"^( *)```(\w*)\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
 SQL_START = re.compile(r"\s*(SELECT|INSERT|CREATE|ALTER|DELETE|DROP|SHOW|COUNT|SET|UNSET|GRANT|REVOKE|LIST|EXPLAIN) ")
