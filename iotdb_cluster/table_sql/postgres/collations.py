@@ -19,7 +19,8 @@ from iotdb_cluster.table_sql.parse.parser import Operator
 
 _ASCII_COLLATIONS = ("C", "POSIX", "ucs_basic")
 _CASE_FUNCTIONS = ("upper", "lower", "initcap")
-_CLASS_OR_CASE = re.compile(r"\\[swSW]|\[:|\(\?i")
+# Any escaped letter, named class or option, except those that are known to mean the same in every alphabet.
+_CLASS_OR_CASE = re.compile(r"\\(?![dDnrtfvAZ])[A-Za-z]|\[:|\(\?(?!:)")
 _CASE_FLAG = re.compile("i")
 _ONLY_COMPARING = (exp.Ordered, exp.Between, exp.In, *COMPARISONS)
 _FINAL_CLAUSES = ("expressions", "distinct", "where", "group", "having")
