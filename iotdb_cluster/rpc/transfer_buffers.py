@@ -130,13 +130,13 @@ class TransferBuffers:
             is_large = self._size_of(connection) > LARGE_BYTES
             if is_large not in blocked and self._may_grow(connection):
                 del self._paused[connection]
-                self._excuse(connection)
+                self.record_progress(connection)
                 pause.resume()
             else:
                 blocked.add(is_large)
 
-    def _excuse(self, connection: Evictable) -> None:
-        """Count a transfer as having advanced, because it waits for the node and not for its client."""
+    def record_progress(self, connection: Evictable) -> None:
+        """Count a transfer as having advanced although it has not grown: it waits for the node, or drops its input."""
         if (transfer := self._transfers.pop(connection, None)) is not None:
             self._transfers[connection] = transfer._replace(advanced_s=_now_s())
 
@@ -195,7 +195,7 @@ class TransferBuffers:
         now_s = _now_s()
         for connection, pause in self._paused.items():
             if now_s - max(pause.since_s, self._served_s) < WAIT_S:
-                self._excuse(connection)
+                self.record_progress(connection)
         self._enforce()
         self._resume()
         if self._paused:

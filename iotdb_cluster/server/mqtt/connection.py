@@ -384,6 +384,7 @@ class MqttConnection(asyncio.Protocol):
         while len(self._buffer) < missing:
             if self._buffer:  # on a slow link, the whole packet takes longer than the keep-alive interval
                 deadline_s = self._loop.time() + silence_s_max
+                self._server.buffers.record_progress(self)
             missing -= len(self._buffer)
             self._buffer.clear()
             if not self._reading:

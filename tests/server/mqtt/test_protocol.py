@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -20,6 +21,7 @@ from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
+from iotdb_cluster.rpc import transfer_buffers
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
@@ -317,6 +319,24 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
         assert refusals == [("other", "no quorum", "root")]
         writer.close()
         await writer.wait_closed()
+
+
+async def test_an_oversized_message_that_keeps_arriving_is_not_stalled(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer_buffers, "_now_s", lambda: 0)
+    server = MqttServer(SimpleNamespace(clock=None), None, 1_000, 10, unlimited_account(), 40_000, lambda _: 10)
+    slow, stalled, third = MqttConnection(server), Mock(), Mock()
+    slow._address, slow.evict = "slow", Mock()
+    start = Packet(3, 0, bytes(packets.OVERSIZED_START_BYTES), skipped_bytes=2)
+    skipping = asyncio.create_task(slow._skip_payload(start, 60))
+    await asyncio.sleep(0)
+    server.buffers.update(stalled, 20_000, "stalled")
+
+    monkeypatch.setattr(transfer_buffers, "_now_s", lambda: transfer_buffers.STALL_S)
+    slow.data_received(b" ")
+    await asyncio.sleep(0)
+    server.buffers.update(third, 20_000, "third")
+    slow.data_received(b" ")
+    assert (await skipping, slow.evict.called, stalled.evict.called) == (start, False, True)
 
 
 def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Callable[..., Link]) -> None:
