@@ -37,7 +37,8 @@ from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 NODES, COLLECTORS, CONCURRENT_QUERIES = 3, 9, 20
 LIMIT_MIB = 1_024
-SETTINGS: dict[str, Any] = {"node_memory_mb": LIMIT_MIB, "partition_interval": 10}
+# Without a grace period, rows are erased as they are after a table's first day.
+SETTINGS: dict[str, Any] = {"node_memory_mb": LIMIT_MIB, "partition_interval": 10, "ttl_grace_ms": 0}
 BUDGET_MIB = 768
 OPEN_FILES = 4_096  # for the clients' connections
 SAMPLE_S = 2
