@@ -18,7 +18,7 @@ FILE_LIMIT = "its share of the open file limit (ulimit -n)"  # logged instead of
 RESERVED_CONNECTIONS = 64  # beyond the limit of a port
 PROGRESS_BYTES = 64 * KIB  # a transfer must advance by this much to count as moving; smaller buffers are not tracked
 SMALL_REQUEST_BYTES = 16 * KIB  # every connection of a port may hold this much at the same time
-EVICTION_CANDIDATES = 8  # among the clients with the same number of connections
+EVICTION_CANDIDATES = 8  # of the least recently active clients or transfers, which are compared
 
 
 def _now_s() -> float:

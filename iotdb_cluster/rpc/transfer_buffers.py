@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import islice
 from typing import NamedTuple
 
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, Evictable, LimitLog
+from iotdb_cluster.rpc.port_limits import EVICTION_CANDIDATES, PROGRESS_BYTES, Evictable, LimitLog
 
 STALL_S = 5
 WAIT_S = 10  # a paused upload counts as stalled once no large request has been served for this long
@@ -168,6 +169,9 @@ class TransferBuffers:
             (self.used_bytes > self.soft_bytes and not is_alone) or self._paused or account.is_crowding
         ):
             return oldest
+        # Closing a tiny transfer would free next to nothing.
+        candidates = islice(self._transfers.items(), EVICTION_CANDIDATES)
+        oldest = next((connection for connection, each in candidates if each.size >= PROGRESS_BYTES), oldest)
         exempt = oldest if is_alone else self._overdraft
         if self.used_bytes > account.limit() and oldest is not exempt and oldest not in self._paused:
             return oldest

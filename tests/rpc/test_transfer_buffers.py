@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 from iotdb_cluster.cluster.config import NodeAddress, NodeMemory, Settings
 from iotdb_cluster.common.limits import GIB, KIB, MIB
-from iotdb_cluster.rpc.port_limits import LimitLog
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.server.http.transfers import TransferBudget
 from tests.support.raft_drivers import run_virtual
@@ -17,10 +18,10 @@ READ_BYTES = 256 * KIB
 class Port:
     """A port of a node with 1 GiB that pauses uploads, as the Thrift port does."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit_bytes: int = GIB, step_bytes: int = PROGRESS_BYTES) -> None:
         self.memory = NodeMemory(Settings(NodeAddress("n", 1, 2, 3), (), ""), GIB)
-        self.account = self.memory.buffers.add_port("port", GIB)
-        self.buffers = TransferBuffers(LimitLog("test"), self.account, 128 * MIB)
+        self.account = self.memory.buffers.add_port("port", limit_bytes)
+        self.buffers = TransferBuffers(LimitLog("test"), self.account, 128 * MIB, step_bytes)
         self.peak_bytes = 0
 
 
@@ -98,6 +99,20 @@ def test_admitted_uploads_are_not_closed_before_they_stall_when_the_process_grow
         await asyncio.sleep(30)
         assert valid.outcome == "served"
         assert "closed" in {upload.outcome for upload in stalled}
+
+    run_virtual(main)
+
+
+def test_a_burst_does_not_close_a_tiny_transfer_that_advances() -> None:
+    async def main() -> None:
+        port, tiny = Port(128 * MIB, 16 * KIB), Mock()
+        port.buffers.update(tiny, 32 * KIB, "host:2")
+        stalled = [Upload(port, MIB, stalls=True) for _ in range(400)]
+        for _ in range(60):
+            await asyncio.sleep(0.5)
+            port.buffers.record_progress(tiny)
+        assert "closed" in {upload.outcome for upload in stalled}
+        assert not tiny.evict.called
 
     run_virtual(main)
 
