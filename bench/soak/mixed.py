@@ -78,6 +78,7 @@ def workload(ports: list[mixed_ports.NodePorts], seed: int) -> Iterator[tuple[st
         yield "queries", partial(clients.queries, nodes[number % NODES], expected, random.Random(seeds.random()))
     for client, node in ((clients.tag_churn, nodes[0]), (clients.wrong_clocks, nodes[1])):
         yield client.__name__, partial(client, node, random.Random(seeds.random()))
+    yield "discarding", partial(mixed_ports.discarding, nodes[2])
     for node in nodes:
         for client in (clients.tree_writes, clients.stalled_uploads, clients.abandoned_results, clients.probes):
             yield client.__name__, partial(client, node)

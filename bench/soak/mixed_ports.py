@@ -25,6 +25,7 @@ from iotdb_cluster.common.limits import GIB, KIB, MIB
 
 STALL_EVERY_S = 45  # the stalled clients of all ports come at the same time, ...
 STALL_S = 15  # ... and stay this long
+DISCARD_EVERY_S = 30
 CONCURRENT_LOGINS = 15  # one after another, they would take the whole time on a busy node
 TABLET_ROWS = 1_000
 TABLET_COLUMNS = 400  # 3 MiB in total
@@ -214,6 +215,14 @@ def oversized_requests(ports: NodePorts) -> Client:
                 f"an oversized request ({protocol.account})", response[: len(protocol.refusal) or 1], protocol.refusal
             )
         yield 2
+
+
+def discarding(node: LoopbackNode) -> Client:
+    """Discard the kept parts of oversized MQTT messages, which never expire."""
+    with closing(Web(node)) as web:
+        while True:
+            web.sql("DISCARD MQTT MESSAGES", "/rest/table/v1/nonQuery")
+            yield DISCARD_EVERY_S
 
 
 def postgres_hoarding(ports: NodePorts) -> Client:
