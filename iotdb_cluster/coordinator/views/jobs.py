@@ -204,6 +204,7 @@ class DerivedTableJobs:
         ):
             if delay_ms > 0:  # the scheduler would start the job again only at its next poll
                 await asyncio.sleep(max(delay_ms, 1) / 1000)
+                self._services.scheduler.start_due()  # which also renews `progress.table`
                 continue
             number = self._begun = self._begun + 1
             failure = await self._attempt(progress, number)
