@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 from click.testing import CliRunner
@@ -322,21 +322,28 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
 
 
 async def test_an_oversized_message_that_keeps_arriving_is_not_stalled(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer_buffers, "_now_s", lambda: 0)
-    server = MqttServer(SimpleNamespace(clock=None), None, 1_000, 10, unlimited_account(), 40_000, lambda _: 10)
-    slow, stalled, third = MqttConnection(server), Mock(), Mock()
-    slow._address, slow.evict = "slow", Mock()
-    start = Packet(3, 0, bytes(packets.OVERSIZED_START_BYTES), skipped_bytes=2)
-    skipping = asyncio.create_task(slow._skip_payload(start, 60))
-    await asyncio.sleep(0)
+    monkeypatch.setattr(transfer_buffers, "STALL_S", 0)  # the transfer that advanced least recently is closed
+    ingest = MagicMock(login=AsyncMock(return_value=MagicMock()))
+    server = MqttServer(ingest, AsyncMock(), 1_000, 10, unlimited_account(), 50_000, lambda _: 10)
+    addresses = {"peername": ("127.0.0.1", 1)}
+    slow, stalled = MqttConnection(server), Mock()
+    slow.connection_made(Mock(get_extra_info=addresses.get, get_write_buffer_size=lambda: 0))
+    slow.evict = Mock()
+
+    async def send(data: bytes) -> None:
+        slow.data_received(data)
+        await asyncio.sleep(0.01)
+
+    await send(connect())
+    await send(publish(1, bytes(400_000))[:200_000])
+    assert server.buffers.used_bytes == packets.OVERSIZED_START_BYTES
     server.buffers.update(stalled, 20_000, "stalled")
 
-    monkeypatch.setattr(transfer_buffers, "_now_s", lambda: transfer_buffers.STALL_S)
-    slow.data_received(b" ")
-    await asyncio.sleep(0)
-    server.buffers.update(third, 20_000, "third")
-    slow.data_received(b" ")
-    assert (await skipping, slow.evict.called, stalled.evict.called) == (start, False, True)
+    await send(b" ")
+    server.buffers.update(Mock(), 20_000, "third")
+    slow.connection_lost(None)
+    await asyncio.wait(list(server.tasks))
+    assert (slow.evict.called, stalled.evict.called) == (False, True)
 
 
 def test_mqtt_5_assigns_a_client_id_and_announces_the_packet_size(link: Callable[..., Link]) -> None:
