@@ -145,21 +145,22 @@ async def _check_view(operator: Operator, name: str) -> None:
     actual, listed = await read_view(operator, name), await listing(operator, name)
     frozen_before, gaps = _frozen_before(operator, view, listed), _listed_gaps(listed)
     stored, current = park.tables[name].rows, view.query.result(park.tables)
+    outdated = _differing(actual, current)
 
     def is_gap(start: int) -> bool:
         return any(start in gap for gap in gaps)
 
-    stale = [key for key in _differing(actual, current) if key[0] >= view.frozen_before]
+    stale = [key for key in outdated if key[0] >= view.frozen_before]
     if park.unchecked.may_freeze_early:
         stale = [key for key in stale if not (key[0] < frozen_before and is_gap(key[0]))]
     _expect("a view differs from its query", name, actual, current, stale)
 
     changed = [key for key in _differing(actual, stored) if key[0] < view.frozen_before]
-    recomputed = set(changed) - set(_differing(actual, current)) if name in park.unchecked.recomputed else set()
+    recomputed = set(changed) - set(outdated) if name in park.unchecked.recomputed else set()
     _expect("a frozen window has changed", name, actual, stored, [key for key in changed if key not in recomputed])
 
     missed = set() if name in park.unchecked.recomputed else _missed_windows(operator, view)
-    missed &= _windows(_differing(actual, current))  # an UNDO ends the gaps that equal their query after all
+    missed &= _windows(outdated)  # an UNDO ends the gaps that equal their query after all
     if unlisted := sorted(start for start in missed if not is_gap(start)):
         raise Violation("a frozen window lacks a change, and is no gap", f"{unlisted} of {name}: {listed}")
     was_frozen, view.frozen_before = view.frozen_before, frozen_before
