@@ -116,7 +116,8 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     has_bad_input = installation.expected_rejections or installation.forms.json.odd_record is not None
     if installation.at_center.has_lost or has_bad_input:
         justified.append(REJECTIONS)
-    if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
+    center, park = installation.at_center, installation.defined.park
+    if center.has_lost or center.has_view_break or center.own_rows or (park and park.replaced):
         justified.append(KEPT_ROWS)
     if installation.counts["shortages"]:
         justified.append(EVICTIONS)

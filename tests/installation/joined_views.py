@@ -80,7 +80,7 @@ async def check_sent_views(installation: Installation) -> None:
     """Check that the center has the views under their first names, unless either end has lost data."""
     park, model = installation.defined.park, installation.at_center
     if park and not (model.has_lost or model.has_view_break):
-        await check_copy(installation.center, "fleet", park)
+        await check_copy(operator_of(installation, park), installation.center, "fleet")
 
 
 async def drop_priced_view(installation: Installation) -> None:

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from bench.harness.processes import ROOT
-from tests.installation.plan import TOUR_PARTS, draw_plan, draw_tour
+from tests.installation.plan import TOUR_PARTS, Plan, draw_plan, draw_tour, parse_rounds
 from tests.installation.presets import PRESETS
 from tests.installation.processes import run_on_processes
 from tests.installation.simulated import simulate
@@ -32,6 +32,12 @@ def test_a_short_seed_keeps_all_promises(preset: str) -> None:
 def test_a_whole_seed_keeps_all_promises(preset: str) -> None:
     outcome = simulate(draw_plan(2, preset=preset))
     assert not outcome.failure, outcome.report
+
+
+def test_the_center_warns_of_the_rows_that_it_keeps_of_a_replaced_view() -> None:
+    outcome = simulate(Plan(1799800006, 2, parse_rounds("change_joined_tables:833"), ("session",)))
+    assert not outcome.failure, outcome.report
+    assert outcome.counts["kept_view_rows"]
 
 
 def test_a_seed_repeats_exactly() -> None:

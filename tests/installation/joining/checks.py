@@ -56,11 +56,29 @@ async def read_view(operator: Operator, name: str) -> Rows:
     return await _read(operator.edge, operator.park.render(f"{{{name}}}"), operator.park.views[name].query)
 
 
-async def check_copy(center: Sessions, database: str, park: Park) -> None:
-    """Check that the center of a link has the rows of the last check."""
+def _has_all_values(copy: Row | None, sent: Row) -> bool:
+    return copy is not None and all(cell is None or _is_equal(cell, copy[name]) for name, cell in sent.items())
+
+
+async def _warns_of_kept_rows(edge: Sessions, table: str) -> bool:
+    listed = await edge.records("SHOW LINKS")
+    return any(row["table_name"] == table and "the center keeps rows" in (row["error"] or "") for row in listed)
+
+
+async def check_copy(operator: Operator, center: Sessions, database: str) -> None:
+    """Check that the center of a link has the rows of the last check.
+
+    A replaced query is a break. The center then keeps the rows and values that the edge removes, with a warning.
+    """
+    park = operator.park
     for name, view in park.views.items():
-        actual, sent = await _read(center, f"{database}.{PREFIX}_{name}", view.query), park.tables[name].rows
-        _expect("the center's copy of a view differs", name, actual, sent, _differing(actual, sent))
+        table = f"{PREFIX}_{name}"
+        actual, sent = await _read(center, f"{database}.{table}", view.query), park.tables[name].rows
+        wrong = _differing(actual, sent)
+        if wrong and name in park.replaced and await _warns_of_kept_rows(operator.edge, table):
+            operator.counts["kept_view_rows"] += len(wrong)
+            wrong = [key for key in wrong if not _has_all_values(actual.get(key), sent.get(key, {}))]
+        _expect("the center's copy of a view differs", name, actual, sent, wrong)
 
 
 async def listing(operator: Operator, name: str) -> dict[str, Any]:

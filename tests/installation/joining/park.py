@@ -43,6 +43,7 @@ class Park:
     tables: Tables = field(default_factory=empty_sources)
     views: dict[str, View] = field(default_factory=dict)  # each after its sources
     renamed: dict[str, str] = field(default_factory=dict)  # by placeholder
+    replaced: set[str] = field(default_factory=set)  # the views whose query was replaced, and those above them
     unchecked: Unchecked = field(default_factory=lambda: Unchecked({}))
 
     @property
@@ -66,6 +67,11 @@ class Park:
     def note_write(self, table: Table, time: int = INT64_MIN) -> None:
         writes = self.unchecked.earliest_writes
         writes[table.id] = INT64_MIN if table.is_reference else min(time, writes.get(table.id, time))
+
+    def note_replacement(self, replaced: str) -> None:
+        for name, view in self.views.items():
+            if name == replaced or not self.replaced.isdisjoint(view.query.sources):
+                self.replaced.add(name)
 
 
 class Operator:
@@ -91,6 +97,8 @@ class Operator:
     async def define(self, view: str, *, replaces: bool = False) -> None:
         head = "CREATE OR REPLACE MATERIALIZED VIEW" if replaces else "CREATE MATERIALIZED VIEW IF NOT EXISTS"
         await self.execute(f"{head} {{{view}}} AS {self.park.views[view].query.sql}")
+        if replaces:
+            self.park.note_replacement(view)
 
     async def refresh(self, view: str) -> None:
         await self.execute(f"REFRESH MATERIALIZED VIEW {{{view}}}")
