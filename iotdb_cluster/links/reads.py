@@ -7,7 +7,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 import numpy as np
-from msgspec import structs
 
 from iotdb_cluster.common.columns import Array, Column, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -90,8 +89,7 @@ def _devices_with_rows(mapping: TableMapping, piece: Slice) -> Steps[DeviceList]
         wanted = DeviceFilter(site, [tag.name for tag in table.tags], *local_range(mapping, piece.low, piece.high))
         return _linked(mapping, (yield from table_devices(table, wanted, INT64_MIN)), piece)
     devices = yield from view_devices(table, table.view, {}, INT64_MIN, with_other_types=True)
-    sets = [structs.replace(members, visible_from=INT64_MIN) for members in devices.selection.sets]
-    return _linked(mapping, replace(devices, selection=replace(devices.selection, sets=sets)), piece)
+    return _linked(mapping, devices.revealed(), piece)
 
 
 def _first_request(mapping: TableMapping) -> ListTableDevices:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.transport import TrackerResponse
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, covers, intersect, unite
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.backlog import BacklogRunner, PastWork
@@ -358,7 +358,18 @@ class AlertRefresher:
         live_low, now = live.low, clock.last_passed
         recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
         await self._store.forget_before(recent)
-        evaluator, retirements = self._evaluator(clock, recent), self._rule.retirements
+        erased_before = max(self.binding.derivation.expired.earliest, -TIME_MAX)
+        postponed = claimed.common
+
+        async def postpone(low: int) -> None:
+            """Claim hidden times before the episodes that lack their rows are stored, so that a crash loses neither."""
+            nonlocal postponed
+            low, high = max(low, erased_before), self._first_evaluated - 1
+            if low <= high and not covers(postponed, low, high):
+                await self._trackers.release(claim, (), derived | ViewChanges(((low, high),)))
+                postponed = unite([postponed, ((low, high),)])
+
+        evaluator, retirements = self._evaluator(clock, recent, postpone), self._rule.retirements
         device_count = self._device_count = await self._search.device_count()
 
         async def evaluate_present() -> None:
@@ -388,10 +399,7 @@ class AlertRefresher:
                 await self._trackers.release(claim, result.refreshed, derived)
             raise
         # Times that a TTL only hides stay claimed, because a longer TTL shows their rows again.
-        erased = (
-            (ALL_TIME[0][0], max(self.binding.derivation.expired.earliest, -TIME_MAX) - 1),
-            (OPEN, ALL_TIME[0][1]),
-        )
+        erased = (ALL_TIME[0][0], erased_before - 1), (OPEN, ALL_TIME[0][1])
         await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
 
     async def _evaluate_past(
@@ -412,7 +420,7 @@ class AlertRefresher:
         work.result.window_error = work.result.window_error or own.window_error
         return is_done
 
-    def _evaluator(self, clock: Clock, recent: int) -> SliceEvaluator:
+    def _evaluator(self, clock: Clock, recent: int, postpone: Callable[[int], Awaitable[None]]) -> SliceEvaluator:
         node, plan = self._node, self._plan
         evaluation = Evaluation(
             node.world.workers,
@@ -437,6 +445,7 @@ class AlertRefresher:
             self._labels,
             partial(restored_rows, node, self.binding),
             self._removed,
+            postpone,
             self._uploading,
         )
 

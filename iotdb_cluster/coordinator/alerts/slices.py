@@ -39,6 +39,7 @@ class SliceEvaluator:
 
     `note` stores events, and `confirm` raises unless this node may still write. `uploading` has the devices whose late
     rows have recently changed an episode, and which may send more. `restored` returns the rows of running undos.
+    `postpone(time)` has the times from then on that a TTL hides evaluated again, if it ever shows them.
     """
 
     _evaluation: Evaluation
@@ -53,6 +54,7 @@ class SliceEvaluator:
     _labels: ViewLabels
     _restored: Callable[[], list[Selection]]
     _removed: RemovedEpisodes
+    _postpone: Callable[[int], Awaitable[None]]
     uploading: set[str] = field(default_factory=set)
 
     async def evaluate_present(
@@ -87,6 +89,7 @@ class SliceEvaluator:
         evaluation, rules = self._evaluation, self._evaluation.rules
         change = change._replace(knows_short_spans=change.low >= self._store.recent)
         first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
+        await self._postpone(rules.lookback(change.low))
         known = await self._store.overlapping(scope, change.low, change.high)
         if onsets is None or not change.knows_short_spans:
             onsets = await self._search.onsets(rules, scope, first, change.high, device_count)
@@ -132,7 +135,8 @@ class SliceEvaluator:
         self, group: DeviceGroup, lowered: Spans, change: Change, scope: GroupScope, is_history: bool
     ) -> None:
         """Evaluate devices from the start of the spans whose worst value was corrected."""
-        low = max(int(lowered["start"].min()), self._evaluation.first)
+        await self._postpone(start := int(lowered["start"].min()))
+        low = max(start, self._evaluation.first)
         wider = change._replace(low=low, knows_short_spans=low >= self._store.recent)
         subgroup = DeviceGroup(group.names[lowered["position"]], self._tag_count)
         known = await self._own(subgroup, await self._store.overlapping(scope, low, change.high))

@@ -244,6 +244,18 @@ def hidden_cutoffs(node: NodeContext, derivation: Derivation) -> Cutoffs:
     return view_cutoffs(state, derivation, hidden)
 
 
+def held_cutoff(node: NodeContext, source: Table) -> int | None:
+    """Return the time from which the earlier TTLs of a source show all rows, or None outside of a grace period."""
+    databases = source_databases(node.meta.state, source)
+    if not any(database.id in node.meta.state.grace.holds for database in databases):
+        return None
+    ttls_ms = [node.erasure_policy(database).shortest for database in databases]
+    if source.view is not None:
+        ttls_ms.append(source.ttl_ms)
+    now_ms = node.world.clock.wall_ms()
+    return max(node.valid_from(now_ms, ttl_ms) for ttl_ms in ttls_ms)
+
+
 def frozen_before(node: NodeContext, view: Table) -> int:
     """Return the time before which a window may depend on expired rows. No window that starts later is frozen."""
     return shifted_cutoff(source_cutoff(node, view), view.derivation.lookback if view.derivation else 0)

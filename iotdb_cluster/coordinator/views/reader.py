@@ -11,7 +11,6 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import Session
@@ -83,9 +82,7 @@ class ScopedReader(ClusterTableReader):
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         if not self.ignores_ttls:
             return (yield from self._devices_in_scope(table, wanted))
-        listed = yield from self._devices_in_scope(structs.replace(table, ttl_ms=None), wanted)
-        sets = [structs.replace(members, visible_from=INT64_MIN) for members in listed.selection.sets]
-        return replace(listed, selection=replace(listed.selection, sets=sets))
+        return (yield from self._devices_in_scope(structs.replace(table, ttl_ms=None), wanted)).revealed()
 
     def _devices_in_scope(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         if self._settlement is not None:  # states are kept by device, and dropped by tags

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Protocol
 
 import numpy as np
 import pyarrow as pa
+from msgspec import structs
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -74,6 +75,11 @@ class DeviceList:
             indexes = integer_array(positions)
             labels = {name: values.take(indexes) for name, values in self.labels.items()}
         return DeviceList(self.table, labels, self.selection.take(positions), self.form)
+
+    def revealed(self, first: int = INT64_MIN) -> DeviceList:
+        """Return a list whose reads also return the rows from `first` on that a TTL hides, unless they are erased."""
+        sets = [structs.replace(each, visible_from=min(first, each.visible_from)) for each in self.selection.sets]
+        return replace(self, selection=replace(self.selection, sets=sets))
 
     def groups(self, labels: Collection[str]) -> Int64Array:
         """Return for each device the position of the first one that has the same values of these labels."""

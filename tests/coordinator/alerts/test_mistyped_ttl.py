@@ -1,0 +1,115 @@
+"""An alert has the episodes of all readings again after a TTL has hidden some of them by mistake."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.coordinator.alerts.harness import HOUR, MINUTE, AlertTrial
+
+HIDDEN_MINUTES = 60  # of the five hours of `Room`; an alert leaves out two more, which are about to expire
+
+
+class Room:
+    """One device, whose times are minutes from five hours ago."""
+
+    def __init__(self, trial: AlertTrial) -> None:
+        self.trial = trial
+        self.sql = trial.sql
+        self.start = trial.now - 5 * HOUR
+        self.sql("ALTER TABLE rooms SET PROPERTIES TTL=30d")
+        self.trial.send_command(1, "erase-expired")
+
+    def write(self, column: str, values: dict[int, float]) -> None:
+        rows = ", ".join(f"({self.start + minute * MINUTE}, 'a', {value})" for minute, value in values.items())
+        self.sql(f"INSERT INTO rooms (time, unit, {column}) VALUES {rows}")
+
+    def delete(self, minute: int) -> None:
+        self.sql(f"DELETE FROM rooms WHERE time = {self.start + minute * MINUTE}")
+
+    def episodes(self) -> list[tuple]:
+        self.sql("REFRESH ALERT watch")
+        rows = self.sql("SELECT time, end_time, worst FROM watch WHERE end_time IS NOT NULL ORDER BY time")
+        return [((start - self.start) / MINUTE, (end - self.start) / MINUTE, worst) for start, end, worst in rows]
+
+    def hide(self, minutes: int) -> None:
+        self.sql(f"ALTER TABLE rooms SET PROPERTIES TTL={self.trial.now - self.start - minutes * MINUTE}")
+
+    @contextmanager
+    def mistyped_ttl(self, *, restarts: bool) -> Iterator[None]:
+        """Hide the first rows, let the alert evaluate the changes of the block, and correct the TTL."""
+        self.hide(HIDDEN_MINUTES)
+        yield
+        self.episodes()
+        if restarts:
+            self.trial.restart_all()
+        self.sql("ALTER TABLE rooms SET PROPERTIES TTL=30d")
+
+
+@pytest.fixture
+def room() -> Iterator[Room]:
+    with AlertTrial(ttl_grace_ms=HOUR) as trial:
+        yield Room(trial)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_hidden_reading_becomes_the_worst(room: Room, restarts: bool) -> None:
+    room.write("temp", {10: 6, 20: 8, 100: 7, 110: 9, 120: 0})
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5")
+    assert room.episodes() == [(10, 120, 9)]
+    with room.mistyped_ttl(restarts=restarts):
+        room.delete(110)
+    assert room.episodes() == [(10, 120, 8)]
+
+
+def test_each_longer_ttl_shows_further_readings(room: Room) -> None:
+    room.write("temp", {10: 8, 40: 7, 100: 6, 110: 9, 120: 0})
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5")
+    assert room.episodes() == [(10, 120, 9)]
+    with room.mistyped_ttl(restarts=False):
+        room.delete(110)
+        assert room.episodes() == [(10, 120, 6)]
+        room.hide(30)
+        assert room.episodes() == [(10, 120, 7)]
+    assert room.episodes() == [(10, 120, 8)]
+
+
+@pytest.mark.parametrize("later", [{}, {70: 7}])
+def test_an_episode_starts_with_a_hidden_reading(room: Room, later: dict[int, float]) -> None:
+    room.write("temp", {55: 6, 65: 0, 120: 0} | later)
+    room.write("temp", {75: 0})
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5 FOR 20m")
+    assert room.episodes() == []
+    with room.mistyped_ttl(restarts=False):
+        room.delete(65)
+        room.delete(75)
+    assert room.episodes() == [(55, 120, 7 if later else 6)]
+
+
+def test_a_silence_follows_a_hidden_reading(room: Room) -> None:
+    room.write("temp", {55: 1, 70: 1, 85: 1})
+    room.sql("CREATE ALERT watch ON rooms WHEN SILENT(temp) FOR 20m")
+    assert room.episodes() == []
+    with room.mistyped_ttl(restarts=False):
+        room.delete(70)
+    assert [episode[:2] for episode in room.episodes()] == [(55, 85)]
+
+
+def test_a_hidden_value_still_completes_later_rows(room: Room) -> None:
+    room.write("load", {10: 3})
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5 AND load > 1")
+    assert room.episodes() == []
+    with room.mistyped_ttl(restarts=False):
+        room.write("temp", {200: 6, 210: 0})
+    assert room.episodes() == [(200, 210, 6)]
+
+
+def test_a_value_ends_with_the_grace_period(room: Room) -> None:
+    room.write("load", {10: 3})
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5 AND load > 1")
+    room.hide(HIDDEN_MINUTES)
+    room.trial.send_command(1, "erase-expired")
+    room.write("temp", {200: 6, 210: 0})
+    assert room.episodes() == []
