@@ -321,7 +321,8 @@ def _kept_columns(old: Table, plan: AlertPlan) -> tuple[TableColumn, ...]:
     names = [tag.name for tag in old.tags]
     is_same_source = old.derivation is not None and old.derivation.source_id == plan.source.id
     if not is_same_source and [tag.name for tag in plan.source.tags[: len(names)]] != names:
-        raise semantic_error(f"the source of '{old.full_name}' must begin with the tags {', '.join(names)}: {advice}")
+        text = f"the source of '{old.full_name}' must begin with the tags {', '.join(names)}"
+        raise semantic_error(f"{text}: give renamed tags these names for this statement, or else {advice}")
     return old.columns
 
 

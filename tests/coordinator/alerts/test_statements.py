@@ -335,3 +335,17 @@ def test_a_delivery_without_later_fields_is_dumped_as_in_the_previous_release(tr
     assert b'"deliveries":[["hook",0,false]]' in trial.state().dump()
     trial.sql("DROP ALERT warm")
     assert b'"deliveries":[["hook",0,false]]' in trial.state().dump()
+
+
+def test_a_new_source_needs_the_names_of_the_tags_only_for_the_replacement(trial: AlertTrial) -> None:
+    sql, replace = trial.sql, "CREATE OR REPLACE ALERT warm ON halls WHEN temp > 5"
+    sql("CREATE ALERT warm ON rooms WHEN temp > 5")
+    sql("CREATE TABLE halls (place TAG, unit TAG, temp DOUBLE)")
+    with pytest.raises(CallerError, match="must begin with the tags site, unit: give renamed tags these names"):
+        sql(replace)
+    sql("ALTER TABLE halls RENAME COLUMN place TO site")
+    sql(replace)
+    sql("ALTER TABLE halls RENAME COLUMN site TO place")
+    sql(f"INSERT INTO halls (time, place, unit, temp) VALUES ({trial.now - MINUTE}, 'north', 'a', 9)")
+    sql("REFRESH ALERT warm")
+    assert sql("SELECT site, unit, worst FROM warm") == [("north", "a", 9)]

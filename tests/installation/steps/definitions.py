@@ -25,9 +25,12 @@ PEOPLE = ("root", "engineer", "clerk", "acme")
 @step(2, changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS, needs_upgrade=True)
 async def rename_column(installation: Installation, rng: Random) -> None:
     """Rename a column, and repair nothing: views, grants and the link follow, and after a tag's rename all writers."""
-    names = installation.defined.names
     column = rng.choice(Row._fields[1:])
-    new_name = f"{names[column]}x"
+    await rename_column_to(installation, rng, column, f"{installation.defined.names[column]}x")
+
+
+async def rename_column_to(installation: Installation, rng: Random, column: str, new_name: str) -> None:
+    names = installation.defined.names
     is_field = column in FIELDS
     with installation.edge.refusals.predicting(NO_COLUMN, users=() if is_field else PEOPLE, keeps_messages=is_field):
         statement = f"ALTER TABLE {{table}} RENAME COLUMN IF EXISTS {names[column]} TO {new_name}"

@@ -22,6 +22,7 @@ from tests.installation.sessions import until
 from tests.installation.set_up import define_alert, define_saved_query, define_view
 from tests.installation.state import FIRST_NAMES, Backup
 from tests.installation.steps.backups import DEFINITIONS, finish_recovery, go_back_to, restore_latest, take_backup
+from tests.installation.steps.definitions import rename_column_to
 from tests.installation.steps.registry import step
 from tests.installation.steps.side_tables import ERASURE_S
 from tests.installation.subjects import Subject
@@ -142,8 +143,8 @@ async def _resume_view(installation: Installation, name: str, stored: Groups) ->
         await edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name} WHERE time >= {view.frozen_before}")
 
 
-async def _resume_alert(installation: Installation, name: str) -> None:
-    """Replace a stopped alert, once its receiver knows that it has stopped."""
+async def _resume_alert(installation: Installation, rng: Random, name: str) -> None:
+    """Replace a stopped alert, once its receiver knows that it has stopped. A new source needs the alert's tags."""
 
     def is_told() -> bool:
         installation.inbox.receive()
@@ -151,7 +152,13 @@ async def _resume_alert(installation: Installation, name: str) -> None:
 
     await installation.edge.expect_refusal(f"REFRESH ALERT cold.{name}", "root", DROPPED_SOURCE)
     await until("the message that an alert has stopped", is_told)
+    names = installation.defined.names
+    renamed = {tag: names[tag] for tag in ("site", "unit") if names[tag] != tag}
+    for tag in renamed:
+        await rename_column_to(installation, rng, tag, tag)
     await define_alert(installation, name)
+    for tag, present_name in renamed.items():
+        await rename_column_to(installation, rng, tag, present_name)
 
 
 @step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS, needs_upgrade=True)
@@ -179,5 +186,5 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
     for name, groups in stored.items():
         await _resume_view(installation, name, groups)
     for name in installation.defined.alerts:
-        await _resume_alert(installation, name)
+        await _resume_alert(installation, rng, name)
     await finish_recovery(installation, "rooms")
