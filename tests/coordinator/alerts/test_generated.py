@@ -25,7 +25,7 @@ from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import Change
 from iotdb_cluster.coordinator.views.gaps import Interruption
-from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
+from tests.coordinator.alerts.harness import HOOK, HOUR, MINUTE, SECOND, AlertTrial
 from tests.simulator.thresholds import declared_thresholds, use_thresholds
 from tests.support.alert_model import ModelAlert, ModelAttribute
 
@@ -307,6 +307,19 @@ class History:
         self.frozen_before = self.trial.now - TTL_MS + 10 * MINUTE
         self.oldest_age_ms = 5 * MINUTE
 
+    def mistype_ttl(self) -> None:
+        """Let the alerts evaluate changes of the newer rows while a TTL hides the others, and then remove it."""
+        ttl_ms = self.random.choice([5, 8, 12]) * MINUTE
+        usual = self.oldest_age_ms, self.carried_share
+        self.oldest_age_ms, self.carried_share = ttl_ms - MINUTE, 0
+        self.sql(f"ALTER TABLE rooms SET PROPERTIES TTL={ttl_ms}")
+        for _ in range(self.random.choice([2, 4])):
+            self.random.choice([self.insert, self.delete, self.update, self.retire_or_resume])()
+        for name in self.alerts:
+            self.sql(f"REFRESH ALERT {name}")
+        self.sql("ALTER TABLE rooms SET PROPERTIES TTL='INF'")
+        self.oldest_age_ms, self.carried_share = usual
+
     def step(self) -> None:
         steps = (
             [self.insert] * 6
@@ -395,6 +408,21 @@ def test_episodes_equal_the_model(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(500, 700))
 def test_each_reading_has_the_limit_of_its_time(seed: int) -> None:
     run_history(seed, only_limits=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(800, 825))
+def test_a_corrected_ttl_leaves_the_episodes_of_the_model(seed: int) -> None:
+    with AlertTrial(seed, ttl_grace_ms=HOUR) as trial:
+        history = History(trial, seed)
+        history.oldest_age_ms = 15 * MINUTE
+        history.create_alerts()
+        for _ in range(4):
+            history.insert()
+            history.insert()
+            history.check()
+            history.mistype_ttl()
+            history.check()
 
 
 def turn_off_shortcuts(monkeypatch: pytest.MonkeyPatch, suffix: str) -> None:
