@@ -196,13 +196,20 @@ class UndoableStatement:
             return completion
         return replace(completion or Completion(EXECUTED), undo=self.note, is_final=self._is_final)
 
+    async def cover_missing_rows(self) -> None:
+        """Record a statement that changes nothing, if an earlier one can be undone.
+
+        Its rows may only be missing, and an undo must not bring them back as if it had not run.
+        """
+        if not self._changes and (database_ids := self._databases_with_earlier_records()):
+            await self.cover(database_ids, self._node.write_deadline())
+            self._changes += 1
+
     async def finish(self, *, has_failed: bool = False) -> None:
         """Complete the record after the statement's last change, or end it if it is of no use."""
         node = self._node
-        if not has_failed and not self._changes and (database_ids := self._databases_with_earlier_records()):
-            # Its rows may only be missing, and an undo must not bring them back as if it had not run.
-            await self.cover(database_ids, node.write_deadline())
-            self._changes += 1
+        if not has_failed:
+            await self.cover_missing_rows()
         try:
             if self._id and not self._changes:
                 reason = EndReason.UNUSED if node.meta.state.features.exact_undo else UNSET

@@ -253,6 +253,8 @@ class CorrectionParts:
             await self._propose(StageRows(self._number, steps), self.deadline())
         if self._undo is not None:
             self._undo.count_rows(part.rows)
+            if not part.steps and remaining_from is None:  # once it is committed, a resend counts it as complete
+                await self._undo.cover_missing_rows()
         undo = await self._undo.before_change(self._storage.id, self.deadline()) if self._undo and part.steps else 0
         await self._confirm()
         self._may_be_complete = remaining_from is None

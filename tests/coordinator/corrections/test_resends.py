@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import STATEMENT_LEASE_MS
 from iotdb_cluster.coordinator.corrections import receipt_expiry
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
@@ -220,6 +220,19 @@ def test_a_client_that_hangs_up_after_the_response_counts_as_resending_only_at_o
     trial.simulation.run_until(pause_ms)
     assert send(trial, connect(trial, 2)) == code
     assert values(sql) == {1 + (code == APPLIED)}
+
+
+def test_a_statement_without_rows_that_got_no_undo_record_does_not_count_as_applied(
+    trial: Trial, sql: SqlSession
+) -> None:
+    number = sql.undo_note("DELETE FROM m").split()[1]
+    statement, client = "DELETE FROM plant.m WHERE abs(v) = 0", connect(trial, 1)
+    with patch.object(type(trial.nodes[1].context.undo_space), "short_nodes", return_value=[1]):
+        assert "could not be undone" in trial.run(client.status_of(statement)).message
+    disconnect(trial, client)
+    assert send(trial, connect(trial, 2), statement) == APPLIED
+    with pytest.raises(CallerError, match="later"):
+        sql(f"UNDO {number}")
 
 
 @pytest.mark.parametrize(
