@@ -39,7 +39,7 @@ class SliceEvaluator:
 
     `note` stores events, and `confirm` raises unless this node may still write. `uploading` has the devices whose late
     rows have recently changed an episode, and which may send more. `restored` returns the rows of running undos.
-    `postpone(time)` has the times from then on that a TTL hides evaluated again, if it ever shows them.
+    `postpone(time)` claims the later times that a TTL hides, so that they are evaluated if the TTL is raised.
     """
 
     _evaluation: Evaluation
@@ -88,12 +88,14 @@ class SliceEvaluator:
     ) -> int:
         evaluation, rules = self._evaluation, self._evaluation.rules
         change = change._replace(knows_short_spans=change.low >= self._store.recent)
-        first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
-        await self._postpone(rules.lookback(change.low))
+        lookback = rules.lookback(change.low)
+        await self._postpone(lookback)
+        visible_lookback = max(lookback, evaluation.first)
+        first = change.low if change.knows_short_spans else visible_lookback
         known = await self._store.overlapping(scope, change.low, change.high)
         if onsets is None or not change.knows_short_spans:
             onsets = await self._search.onsets(rules, scope, first, change.high, device_count)
-        earliest = max(rules.lookback(change.low), evaluation.first) if rules.is_silence else first
+        earliest = visible_lookback if rules.is_silence else first
         names = await self._search.resumed(evaluation.retirements, scope, earliest, change.high)
         names |= await self._search.carrying_values(scope, change.high + 1, evaluation.last)
 
