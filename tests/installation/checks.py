@@ -117,8 +117,10 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     if installation.at_center.has_lost or has_bad_input:
         justified.append(REJECTIONS)
     center, park = installation.at_center, installation.defined.park
-    if center.has_lost or center.has_view_break or center.own_rows or (park and park.replaced):
+    if center.has_lost or center.has_view_break or center.own_rows:
         justified.append(KEPT_ROWS)
+    if park:
+        justified += [re.compile(f"the center keeps (rows|values) of '{park.name_of(name)}'") for name in park.replaced]
     if installation.counts["shortages"]:
         justified.append(EVICTIONS)
     if installation.counts["unjudged_devices"]:
