@@ -19,7 +19,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
-from iotdb_cluster.coordinator.tables.view_binding import held_cutoff
+from iotdb_cluster.coordinator.tables.view_binding import held_cutoffs
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.execute.hold.readings import NO_ROW, ReadingSearch
@@ -168,8 +168,8 @@ class ReadingSource:
         self, reader: TableReader, devices: DeviceList, fields: Sequence[TableColumn], time: int
     ) -> Steps[EdgeValues]:
         """Return the values up to a time. A shorter TTL ends none of them while it can still be corrected."""
-        if (kept_from := held_cutoff(self._queries.node, self._plan.source)) is not None:
-            devices = devices.revealed(kept_from)
+        if (cutoffs := held_cutoffs(self._queries.node, self._plan.source)) is not None:
+            devices = devices.revealed_from(cutoffs)
         search = ReadingSearch(reader, self._per_second, "last")
         return edge_values(search, devices, fields, (INT64_MIN, time), self._plan.skip_nan)
 

@@ -244,16 +244,15 @@ def hidden_cutoffs(node: NodeContext, derivation: Derivation) -> Cutoffs:
     return view_cutoffs(state, derivation, hidden)
 
 
-def held_cutoff(node: NodeContext, source: Table) -> int | None:
-    """Return the time from which the earlier TTLs of a source show all rows, or None outside of a grace period."""
+def held_cutoffs(node: NodeContext, source: Table) -> Cutoffs | None:
+    """Return the times before which the earlier TTLs of a source hide rows, or None outside of a grace period."""
     databases = source_databases(node.meta.state, source)
     if not any(database.id in node.meta.state.grace.holds for database in databases):
         return None
-    ttls_ms = [node.erasure_policy(database).shortest for database in databases]
-    if source.view is not None:
-        ttls_ms.append(source.ttl_ms)
     now_ms = node.world.clock.wall_ms()
-    return max(node.valid_from(now_ms, ttl_ms) for ttl_ms in ttls_ms)
+    ttls = SourceTtls.of_policies(source, list(map(node.erasure_policy, databases)))
+    cutoffs = ttls.cutoffs(now_ms, node.settings.timestamp_precision)
+    return cutoffs if source.view is None else cutoffs | Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
 
 
 def frozen_before(node: NodeContext, view: Table) -> int:

@@ -17,10 +17,11 @@ import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.query.budget import Reservation
-from iotdb_cluster.query.devices.sets import DeviceSelection
+from iotdb_cluster.query.devices.sets import DeviceSelection, MatchedMeasurementSet
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.tables.arrays import integer_array, to_int64
 from iotdb_cluster.tables.catalog import Table
@@ -78,14 +79,28 @@ class DeviceList:
 
     def revealed(self, first: int = INT64_MIN) -> DeviceList:
         """Return a list whose reads also return the rows from `first` on that a TTL hides, unless they are erased."""
-        sets = [structs.replace(each, visible_from=min(first, each.visible_from)) for each in self.selection.sets]
+        sets = [_revealed(members, first) for members in self.selection.sets]
         return replace(self, selection=replace(self.selection, sets=sets))
+
+    def revealed_from(self, cutoffs: Cutoffs) -> DeviceList:
+        """Return a list that is `revealed` from each device's own cutoff on. This list must have all tags."""
+        if cutoffs.earliest == cutoffs.latest or not len(self):
+            return self.revealed(cutoffs.latest)
+        tags = [self.labels[tag.name].to_pylist() for tag in self.table.tags]
+        firsts = cutoffs.of_groups(range(len(tags)), zip(*tags, strict=True))
+        pairs, set_of = np.unique(np.column_stack([self.selection.set_of, firsts]), return_inverse=True, axis=0)
+        sets = [_revealed(self.selection.sets[number], first) for number, first in pairs.tolist()]
+        return replace(self, selection=replace(self.selection, set_of=set_of, sets=sets))
 
     def groups(self, labels: Collection[str]) -> Int64Array:
         """Return for each device the position of the first one that has the same values of these labels."""
         if len(self) <= 1 or (self.table.view is None and all(tag.name in labels for tag in self.table.tags)):
             return np.arange(len(self))
         return label_groups((self.labels[label] for label in labels), len(self))
+
+
+def _revealed(members: MatchedMeasurementSet, first: int) -> MatchedMeasurementSet:
+    return structs.replace(members, visible_from=min(first, members.visible_from))
 
 
 def label_groups(labels: Iterable[pa.Array], count: int) -> Int64Array:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.coordinator.alerts.harness import HOUR, MINUTE, AlertTrial
+from tests.support.simulated_sessions import SqlSession
 
 HIDDEN_MINUTES = 60  # of the five hours of `Room`; an alert leaves out two more, which are about to expire
 
@@ -113,3 +114,32 @@ def test_a_value_ends_with_the_grace_period(room: Room) -> None:
     room.trial.send_command(1, "erase-expired")
     room.write("temp", {200: 6, 210: 0})
     assert room.episodes() == []
+
+
+@pytest.mark.parametrize(
+    ("earlier_ttls", "view_ttl", "expected"),
+    [
+        ({}, "", ["a", "b"]),
+        ({"root.line.sheds.**": MINUTE}, "", ["a", "b"]),
+        ({"root.line.presses.b": 4 * HOUR}, "", ["a"]),
+        ({}, f"WITH (ttl={4 * HOUR})", []),
+    ],
+)
+def test_each_device_of_the_tree_keeps_the_values_of_its_earlier_ttl(
+    room: Room, earlier_ttls: dict[str, int], view_ttl: str, expected: list[str]
+) -> None:
+    tree = SqlSession(room.trial, tables=False)
+    for unit in "ab":
+        tree(f"INSERT INTO root.line.presses.{unit} (time, rpm) VALUES ({room.start}, 3)")
+        tree(f"INSERT INTO root.line.presses.{unit} (time, bar) VALUES ({room.start + 2 * HOUR}, 0)")
+    for path, ttl_ms in earlier_ttls.items():
+        tree(f"SET TTL TO {path} {ttl_ms}")
+    room.trial.send_command(1, "erase-expired")
+    room.sql(f"CREATE VIEW presses (unit TAG, bar FIELD, rpm FIELD) {view_ttl} AS root.line.presses.**")
+    room.sql("CREATE ALERT watch ON presses WHEN bar > 5 AND rpm > 1")
+
+    tree(f"SET TTL TO root.line.presses.** {4 * HOUR + 30 * MINUTE}")
+    for unit in "ab":
+        tree(f"INSERT INTO root.line.presses.{unit} (time, bar) VALUES ({room.start + 3 * HOUR}, 6)")
+    room.sql("REFRESH ALERT watch")
+    assert [unit for (unit,) in room.sql("SELECT unit FROM watch ORDER BY unit")] == expected
