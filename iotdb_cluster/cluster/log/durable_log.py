@@ -446,6 +446,11 @@ class DurableLog:
         self._is_zeroing = False
 
     # --- writing ------------------------------------------------------------------------------------------------------
+    @property
+    def segment_bytes(self) -> int:
+        """The size of a new segment, into which each submission must fit."""
+        return self._options.segment_bytes
+
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
         """Queue records to be written in one batch. Call `done` when they and all earlier submissions are durable.
 

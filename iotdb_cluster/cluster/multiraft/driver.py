@@ -83,6 +83,7 @@ class RaftDriver:
         self._fault = fault
         self._loop = asyncio.get_running_loop()
         self._dirty: dict[int, RaftGroup] = {}
+        self._received_bytes: dict[int, int] = {}  # of the entries that each dirty group's next Ready will have
         self._turn_due = False
         self._heartbeats_due = False  # send coalesced heartbeats at the end of this turn
         self._polled: dict[int, RaftGroup] = {}  # groups with pending reads, snapshots or waiters; polled each tick
@@ -187,6 +188,8 @@ class RaftDriver:
         try:
             if self.fast_path.try_step(group, message):
                 return
+            if message.type is MessageType.APP and not self._admit_entries(group, message.entries):
+                return
             if message.type is MessageType.READ_INDEX:
                 self.fast_path.deferral.on_follower_read(group)
                 if self.reads.respond_under_lease(group, message):
@@ -196,6 +199,17 @@ class RaftDriver:
         except (UnknownPeer, ProposalDropped) as error:
             logger.debug("group %d dropped a %s: %s", group.id, message.type.name, error)
         self.wake(group)
+
+    def _admit_entries(self, group: RaftGroup, entries: Entries) -> bool:
+        """Return whether a group's next Ready still fits a log segment with these entries, and count them if so.
+
+        A leader limits what it sends by the size of its own segments, which can be larger.
+        """
+        received = self._received_bytes.get(group.id, 0)
+        if received and received + entries.byte_size > self._log.segment_bytes // 2:
+            return False
+        self._received_bytes[group.id] = received + entries.byte_size
+        return True
 
     def leader_node(self, group_id: int) -> int:
         """Return the node that leads a group according to the local replica, or 0 without a replica or known leader."""
@@ -463,6 +477,7 @@ class RaftDriver:
             budget.begin()
             self.fast_path.process_commits()
             dirty, self._dirty = self._dirty, {}
+            self._received_bytes.clear()
             for group in dirty.values():
                 self.timers.resume_if_changed(group)
                 if group.reads_unsent:

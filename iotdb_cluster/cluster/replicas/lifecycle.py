@@ -441,7 +441,8 @@ class Replicas:
             committed_entries_per_ready_max=APPLY_ENTRIES_MAX,
             # All that one Ready can hold must fit into a segment.
             uncommitted_bytes_max=min(UNCOMMITTED_BYTES_MAX, settings.log_segment_bytes // 2),
-            inflight_bytes_max=max(APPEND_BYTES_MAX, min(INFLIGHT_BYTES_MAX, settings.log_segment_bytes // 4)),
+            inflight_bytes_max=min(INFLIGHT_BYTES_MAX, settings.log_segment_bytes // 4),
+            message_bytes_max=min(APPEND_BYTES_MAX, settings.log_segment_bytes // 4),
             reprobe_bytes_max=REPROBE_BYTES_MAX,
             async_storage_writes=True,
             disable_proposal_forwarding=True,

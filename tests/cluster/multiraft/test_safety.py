@@ -216,6 +216,25 @@ def test_a_hung_disk_does_not_let_the_log_queue_grow_without_limit(monkeypatch: 
     run_virtual(main)
 
 
+def test_a_follower_catches_up_on_more_than_its_segments_can_hold() -> None:
+    """The leader has as many entries in flight as if its segments were larger."""
+
+    async def main() -> None:
+        cluster, leader = await start_cluster(13)
+        follower = next(node for node in cluster.groups if node != leader)
+        payloads = [bytes([number]) * 200_000 for number in range(24)]
+        cluster.isolate(follower)
+        for payload in payloads:
+            await asyncio.gather(*cluster.drivers[leader].propose(cluster.groups[leader], [payload]))
+        cluster.heal()
+        await asyncio.sleep(5)
+        assert cluster.faults == []
+        assert cluster.machines[follower].applied == payloads
+        await cluster.close()
+
+    run_virtual(main)
+
+
 def test_a_second_membership_change_is_stored_with_the_commit_of_the_first() -> None:
     """Otherwise the replica could campaign after a restart with members that are two changes out of date."""
 
