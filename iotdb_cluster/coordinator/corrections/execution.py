@@ -9,7 +9,7 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext, ReplicasDiffer
@@ -85,6 +85,10 @@ class CorrectionStatements:
             readable = TableAccess(self._node, call.session).granted_devices(TablePrivilege.SELECT, table)
             if not readable.includes(granted_in(table)) or len(where) > COUNTED_CONDITION_CHARS_MAX:
                 return None
+        state = self._node.meta.state
+        if (storage := state.table_storage(table.storage_path)) is not None and storage.id in state.grace.holds:
+            # The delete also removes the hidden rows that a longer TTL would bring back.
+            table = structs.replace(table, ttl_ms=self._node.erasure_policy(storage).ttl_ms)
         reads = await self._reads(replace(call, queued_ms_max=COUNT_QUEUED_MS_MAX), now_ms)
         try:
             async with self._node.deadline(COUNT_TIMEOUT_MS).timeout():

@@ -347,6 +347,18 @@ def test_read_only_mode_refuses_corrections(sql: SqlSession) -> None:
     assert sql.counts("DELETE FROM m WHERE time > 0") == {"deleted": len(ROWS) - 3}
 
 
+@pytest.mark.parametrize("condition", ["time < 1000", "k = 'a'", "t > 95"])
+def test_a_delete_counts_the_rows_that_a_longer_ttl_no_longer_shows(condition: str) -> None:
+    with Trial(1, nodes=1, replication=1, ttl_grace_ms=3_600_000) as cluster:
+        sql = SqlSession(cluster)
+        sql("CREATE DATABASE plant")
+        fill(sql)
+        sql("ALTER TABLE m SET PROPERTIES TTL=1h")
+        counts = sql.counts(f"DELETE FROM m WHERE {condition}")
+        sql("ALTER TABLE m SET PROPERTIES TTL='INF'")
+        assert counts == {"deleted": len(ROWS) - len(stored(sql))}
+
+
 def test_rows_that_expire_during_a_correction_are_skipped(trial: Trial, sql: SqlSession) -> None:
     sql("INSERT INTO m(time, k, t) VALUES (now(), 'a', 1)")
     with followed_by(trial, CorrectionReads, "compute", "ALTER TABLE m SET PROPERTIES TTL=1d"):
