@@ -167,7 +167,7 @@ class ReadingSource:
     def _last_values(
         self, reader: TableReader, devices: DeviceList, fields: Sequence[TableColumn], time: int
     ) -> Steps[EdgeValues]:
-        """Return the values up to a time. A shorter TTL ends none of them while it can still be corrected."""
+        """Return the values up to a time. A TTL ends none of them while a longer one can bring them back."""
         if (cutoffs := held_cutoffs(self._queries.node, self._plan.source)) is not None:
             devices = devices.revealed_from(cutoffs)
         search = ReadingSearch(reader, self._per_second, "last")

@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.alerts.dated_attributes import DatedAttributes
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.coordinator.alerts.readings import edge_values, evaluation_input, in_row_order, is_nan
+from iotdb_cluster.coordinator.tables.view_binding import held_cutoffs
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.errors import shorten
@@ -107,6 +108,10 @@ class _Search:
         devices = yield from reader.devices(source, DeviceFilter({}, labels, needs_idle=plan.is_silence))
         search = ReadingSearch(reader, PER_SECOND[self._queries.node.settings.timestamp_precision], "last")
         last = yield from edge_values(search, devices, fields, times)
+        if len(plan.fields) > 1 and (cutoffs := held_cutoffs(self._queries.node, source)) is not None:
+            # Hidden values complete the visible readings.
+            revealed = yield from edge_values(search, devices.revealed_from(cutoffs), fields, (INT64_MIN, times[1]))
+            last = last._replace(values=revealed.values)
         ids = [field.id for field in fields]
         values, value_times = dict(zip(ids, last.values, strict=True)), dict(zip(ids, last.times, strict=True))
         return _Latest(devices, last.row_times > INT64_MIN, values, value_times)

@@ -245,14 +245,16 @@ def hidden_cutoffs(node: NodeContext, derivation: Derivation) -> Cutoffs:
 
 
 def held_cutoffs(node: NodeContext, source: Table) -> Cutoffs | None:
-    """Return the times before which the earlier TTLs of a source hide rows, or None outside of a grace period."""
+    """Return the times before which a source's rows expire for good, or None if no TTL hides any others.
+
+    A shorter TTL only hides rows during its grace period, and the own TTL of a view over the tree always does.
+    """
     databases = source_databases(node.meta.state, source)
-    if not any(database.id in node.meta.state.grace.holds for database in databases):
+    has_hiding_ttl = source.view is not None and source.ttl_ms is not None
+    if not (has_hiding_ttl or any(database.id in node.meta.state.grace.holds for database in databases)):
         return None
-    now_ms = node.world.clock.wall_ms()
     ttls = SourceTtls.of_policies(source, list(map(node.erasure_policy, databases)))
-    cutoffs = ttls.cutoffs(now_ms, node.settings.timestamp_precision)
-    return cutoffs if source.view is None else cutoffs | Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
+    return ttls.cutoffs(node.world.clock.wall_ms(), node.settings.timestamp_precision)
 
 
 def frozen_before(node: NodeContext, view: Table) -> int:

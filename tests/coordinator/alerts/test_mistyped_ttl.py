@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from tests.coordinator.alerts.harness import HOUR, MINUTE, AlertTrial
 from tests.support.simulated_sessions import SqlSession
 
@@ -122,7 +123,7 @@ def test_a_value_ends_with_the_grace_period(room: Room) -> None:
         ({}, "", ["a", "b"]),
         ({"root.line.sheds.**": MINUTE}, "", ["a", "b"]),
         ({"root.line.presses.b": 4 * HOUR}, "", ["a"]),
-        ({}, f"WITH (ttl={4 * HOUR})", []),
+        ({}, f"WITH (ttl={4 * HOUR})", ["a", "b"]),
     ],
 )
 def test_each_device_of_the_tree_keeps_the_values_of_its_earlier_ttl(
@@ -143,3 +144,35 @@ def test_each_device_of_the_tree_keeps_the_values_of_its_earlier_ttl(
         tree(f"INSERT INTO root.line.presses.{unit} (time, bar) VALUES ({room.start + 3 * HOUR}, 6)")
     room.sql("REFRESH ALERT watch")
     assert [unit for (unit,) in room.sql("SELECT unit FROM watch ORDER BY unit")] == expected
+
+
+def test_the_ttl_of_a_view_over_the_tree_ends_no_value(room: Room) -> None:
+    tree, sql = SqlSession(room.trial, tables=False), room.sql
+
+    def write(column: str, values: dict[int, float]) -> None:
+        rows = ", ".join(f"({room.start + minute * MINUTE}, {value})" for minute, value in values.items())
+        tree(f"INSERT INTO root.line.a (time, {column}) VALUES {rows}")
+
+    write("rpm", {0: 3})
+    write("bar", {0: 9, 20: 1, 100: 8, 270: 6, 290: 1})
+    sql("CREATE VIEW presses (unit TAG, bar FIELD, rpm FIELD) AS root.line.**")
+    sql("CREATE ALERT watch ON presses WHEN bar > 5 AND rpm > 1")
+    assert room.episodes() == [(0, 20, 9), (100, 290, 8)]
+    sql("ALTER VIEW presses SET PROPERTIES TTL=1h")
+    write("bar", {50: 7, 60: 1, 280: 7, 292: 7, 294: 1})
+    assert room.episodes() == [(0, 20, 9), (100, 290, 8), (292, 294, 7)]
+    room.trial.wait(MINUTE)
+    assert sql("SELECT unjudged_devices FROM information_schema.alerts") == [(0,)]
+    sql("ALTER VIEW presses SET PROPERTIES TTL='INF'")
+    assert room.episodes() == [(0, 20, 9), (50, 60, 7), (100, 290, 8), (292, 294, 7)]
+
+
+def test_an_alert_stops_while_readings_expire_too_soon_to_be_evaluated(room: Room) -> None:
+    room.sql("CREATE ALERT watch ON rooms WHEN temp > 5")
+    room.write("temp", {10: 6, 20: 0})
+    room.sql("ALTER TABLE rooms SET PROPERTIES TTL=100")
+    with pytest.raises(CallerError, match=r"a TTL of 100ms .* raise it to at least 10s"):
+        room.episodes()
+    room.sql("ALTER TABLE rooms SET PROPERTIES TTL=100y")
+    room.write("temp", {30: 7, 40: 0})
+    assert room.episodes() == [(10, 20, 6), (30, 40, 7)]
