@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from datetime import tzinfo
 
 import numpy as np
@@ -16,8 +17,21 @@ from iotdb_cluster.tables.errors import semantic_error
 
 _YEAR_S = 366 * DAY_S
 _ZONE_STEP_S = 900  # the offsets of today's time zones are multiples of this
+_LOCAL_CELL_S_MIN = 30  # each new cell costs an insert some work
 _SAMPLE_TIMES_S = (1_736_900_000, 1_752_500_000)  # in winter and in summer
 WINDOW_YEARS_MAX = 10
+
+
+def _local_grid(bins: Bins) -> tuple[int, int]:
+    """Return the width and origin of cells that each lie within one local window, unless they would be too short.
+
+    A row in a cell that reaches into a frozen window counts as a gap.
+    """
+    second = bins.calendar.per_second
+    width = math.gcd(bins.longest, _ZONE_STEP_S * second)
+    if width < _LOCAL_CELL_S_MIN * second:
+        return min(bins.longest, _ZONE_STEP_S * second), 0
+    return width, bins.calendar.units_of(bins.origin) % width
 
 
 class RollupWindows:
@@ -37,9 +51,7 @@ class RollupWindows:
         self._reach = self.length + 2 * DAY_S * second  # exceeds any window, even across a clock change
         limit = INT64_MAX if bins.width else min(INT64_MAX, LISTED_YEARS_MAX * _YEAR_S * second)
         self.domain = 4 * self._reach - limit, limit - 4 * self._reach
-        self.grid = (
-            (bins.width, bins.origin % bins.width) if bins.width else (min(self.length, _ZONE_STEP_S * second), 0)
-        )
+        self.grid = (bins.width, bins.origin % bins.width) if bins.width else _local_grid(bins)
 
     def bounds(self, time: int) -> tuple[int, int]:
         """Return the first and last time of the window that contains `time`, or of the nearest one in the domain.

@@ -86,6 +86,24 @@ def test_a_late_row_in_a_frozen_window_is_a_gap_until_the_window_is_computed(tri
     assert status(sql)["state"] == "CURRENT"
 
 
+@pytest.mark.parametrize(
+    ("bucket", "minute"),
+    [("20m, time, 'Europe/Berlin'", 20), ("10m, time, 'Asia/Kathmandu'", 5), ("1h, time, 'Europe/Berlin', 5m", 5)],
+)
+def test_a_row_just_after_a_frozen_local_window_is_no_gap(
+    trial: Trial, sql: SqlSession, bucket: str, minute: int
+) -> None:
+    start = start_of_next_hour(trial) - 5 * HOUR + minute * 60_000
+    sql(CREATE_HOURLY.replace("date_bin(1h, time)", f"time_bucket({bucket})"))
+    refreshed(sql)
+    ((now,),) = sql("SELECT now()")
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={now - start + 180_000}")
+    insert(sql, [(start, "a", 7)])
+    assert (refreshed(sql), status(sql)["state"]) == ([(start, "a", 7)], "CURRENT")
+    insert(sql, [(start - 1, "a", 7)])
+    assert (refreshed(sql), status(sql)["state"]) == ([(start, "a", 7)], "INCOMPLETE")
+
+
 def test_a_late_row_just_before_the_claim_is_a_gap(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
