@@ -66,7 +66,7 @@ class TableCopy(msgspec.Struct, frozen=True):
     overwrites: int = 0  # the number of OVERWRITE statements; after each, all rows are compared
     kept_deletes: Intervals = ()  # where a horizon has protected rows that the edge deleted
     kept_values: Intervals = ()  # where it has protected values that differ from the edge's
-    revivals: int | UnsetType = UNSET  # of dropped columns, by UNDO; after each, all rows are compared
+    revivals: int | UnsetType = UNSET  # of it or its columns, by UNDO; after each, all rows are compared
     # What UNDO has merged into the table, since level 12: the ids of each interim column and of the one that is back,
     # and the id of each interim table with this table's `breaks` at that time.
     merged_columns: tuple[tuple[int, int], ...] | UnsetType = UNSET

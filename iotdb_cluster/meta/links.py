@@ -15,7 +15,7 @@ from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.meta.table_copies import with_copy, with_merge, with_revived_column, without_kept_rows
+from iotdb_cluster.meta.table_copies import with_copy, with_merge, with_revival, without_kept_rows
 from iotdb_cluster.meta.undo_records import TableMerge
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database
@@ -85,11 +85,11 @@ class Links(NamedRecords[Link]):
         for link in self.all():
             self._store(replace(link, last_older_table=catalog.last_id))
 
-    def record_revived_column(self, table_id: int) -> None:
-        """Make the links compare a table again, because they may have sent its rows without a dropped column."""
+    def record_revival(self, table_id: int) -> None:
+        """Make the links compare a table again, because they may have sent other rows while it or a column was gone."""
         for link in self.all():
             if any(record.id == table_id for record in link.tables):
-                self._store(with_revived_column(link, table_id))
+                self._store(with_revival(link, table_id))
 
     def record_merge(self, merge: TableMerge) -> None:
         """Let the links end the breaks of an interim table or column, all of whose rows an undo has moved."""

@@ -40,7 +40,7 @@ def with_copy(link: Link, command: commands.CopyCommand, tables: Collection[int]
     return replace(link, copies=tuple(copy for copy in copies if copy.table in tables) or UNSET)
 
 
-def with_revived_column(link: Link, table_id: int) -> Link:
+def with_revival(link: Link, table_id: int) -> Link:
     copy = link.copy_of(table_id)
     return replace(link, copies=_copies_with(link, replace(copy, revivals=(copy.revivals or 0) + 1)))
 

@@ -242,9 +242,11 @@ def _begin(state: _State, index: int, record: UndoRecord, targets: Sequence[Colu
     if isinstance(subject, DroppedTables):
         undo_tables.check_newest_drop(state, record, subject)
         merges = undo_tables.revive_tables(state, index, record.number, subject, targets)
+        for table in subject.tables if state.features.exact_undo else ():
+            state.links.record_revival(table.id)
     elif isinstance(subject, DroppedColumn):
         merges = undo_tables.revive_column(state, state.links, record, subject)
-        state.links.record_revived_column(subject.table_id)
+        state.links.record_revival(subject.table_id)
     elif isinstance(subject, DroppedDatabases):
         merges = _revive_databases(state, index, record, subject)
     else:

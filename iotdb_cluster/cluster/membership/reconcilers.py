@@ -271,11 +271,13 @@ class Reconcilers:
         return False
 
     def _unlinked_trackers(self, group: RaftGroup) -> list[TrackerKey]:
-        """Return the trackers whose link or table was dropped. Those newer than this node's meta state stay."""
+        """Return the trackers whose link or table is gone for good. Those newer than this node's meta state stay."""
         meta, trackers = self._node.meta, self._node.machines[group.id].data.links.trackers
         state = meta.state
         if trackers and self._linked[0] != state.decided:
             keys = {(link.id, table.id) for link in state.links.all() for table in linked_tables(state.tables, link)}
+            if state.features.exact_undo:  # no comparison after an undo would find their unsent deletes
+                keys |= {(link.id, table_id) for link in state.links.all() for table_id in state.tables.revivable_ids}
             self._linked = state.decided, keys
         return [key for key, item in trackers.items() if key not in self._linked[1] and item.meta_index <= meta.index]
 

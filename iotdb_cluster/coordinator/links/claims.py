@@ -30,6 +30,11 @@ class Claims:
     def record_other_claim(self) -> None:
         self.is_latest = False
 
+    def abandon(self) -> None:
+        """Release nothing until the next claim, which returns all claimed changes again."""
+        self._by_group = {}
+        self.is_latest = False
+
     def unreleased(self) -> list[dict[int, TableChanges]] | None:
         """Return the claimed changes, in several parts by table id, or None if they are not known."""
         if not self.is_latest:

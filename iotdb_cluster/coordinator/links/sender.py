@@ -127,6 +127,8 @@ class Sender:
         tables = linked_tables(state.tables, link)
         names = table_names(tables, link.tables)
         linked = set(names)
+        if not self._tables.keys() <= linked:  # an undo can bring back the table, but not its backlog
+            self.claims.abandon()
         self._tables = {key: table for key, table in self._tables.items() if key in linked}
         self._progress.tables = {key: table for key, table in self._progress.tables.items() if key in linked}
         for table in tables:
@@ -188,6 +190,8 @@ class Sender:
         for key, table in self._current_tables().items():
             changes = delivered.get(key, TableChanges()), undelivered.get(key, TableChanges())
             table.add(*changes, is_claim=is_claim, is_awaited=is_awaited)
+        if any(item.table not in self._tables for item in tracked):
+            self.claims.abandon()
         if has_settled and self._connection.settled_ms == settled_ms:  # the line may have been cut again
             self._connection.settled_ms = None
         await self._record_incompleteness()

@@ -214,6 +214,39 @@ def test_rows_that_were_sent_without_a_dropped_column_get_it_after_an_undo(pair:
     assert_equal(pair, 24)
 
 
+@pytest.mark.parametrize("wait_ms", [0, 30_000])
+@pytest.mark.parametrize("is_claimed", [False, True])
+@pytest.mark.parametrize("dropped", ["TABLE meters", "DATABASE plant"])
+def test_a_delete_before_a_drop_reaches_the_center_after_its_undo(
+    pair: LinkedClusters, dropped: str, is_claimed: bool, wait_ms: int
+) -> None:
+    insert(pair.edge, range(10, 20))
+    pair.flush()
+    pair.edge("DELETE FROM meters WHERE time < 15")  # more rows than the center deletes without approval
+    if is_claimed:
+        with pytest.raises(CallerError, match="holds the deletion"):
+            pair.flush()
+    pair.edge(f"DROP {dropped}")
+    pair.wait(wait_ms)
+    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    with pytest.raises(CallerError, match="holds the deletion of 30 rows"):
+        pair.flush()
+    pair.center("ALTER SITE north ACCEPT DELETES")
+    assert_equal(pair, 10)
+
+
+def test_the_tracker_of_a_dropped_table_ends_with_its_undo_record(pair: LinkedClusters) -> None:
+    def has_trackers() -> bool:
+        machines = pair.edge.nodes[pair.edge.members[0]].context.machines.values()
+        return any(machine.data.links.trackers for machine in machines)
+
+    pair.edge("DROP TABLE meters")
+    pair.wait(30_000)
+    assert has_trackers()
+    pair.edge(f"PURGE UNDO {pair.edge('SHOW UNDO')[0][0]}")
+    pair.wait(lambda: not has_trackers())
+
+
 def test_a_tag_that_the_center_has_got_does_not_become_an_attribute_by_an_undo(pair: LinkedClusters) -> None:
     pair.edge("ALTER TABLE meters ADD COLUMN tenant ATTRIBUTE")
     pair.edge("ALTER TABLE meters DROP COLUMN tenant")
