@@ -16,6 +16,7 @@ from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unit
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
+from iotdb_cluster.coordinator.links.dropped_cells import DroppedCells
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable, send_declarations
 from iotdb_cluster.coordinator.links.overwrites import Overwrites
 from iotdb_cluster.coordinator.links.progress import LinkProgress
@@ -64,6 +65,7 @@ class TableBacklog:
         self._history = SliceQueue()  # times whose comparison only adds what the center lacks
         self._removal = Removal(node, connection, comparer, declared, self.progress, self._source_removals)
         self._overwrites = Overwrites(node, comparer, declared)
+        self._dropped = DroppedCells(declared.table.id)
         # An earlier connection may have released attributes before the center had their devices.
         self._attributes = _UNKNOWN_ATTRIBUTES
         self._compared_attributes = TableChanges()  # taken from `_attributes`, and claimed until the comparison ends
@@ -110,6 +112,7 @@ class TableBacklog:
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
             self.retry_ms = 0.0
+        self._dropped.follow(self._node.meta.state, self.outstanding().selections + changes.selections)
 
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
@@ -117,7 +120,12 @@ class TableBacklog:
         ranges = self._history.outstanding(), self._changed.outstanding()
         flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
         history, changed = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
-        return TableChanges(history, changed) | flags | self._removal.outstanding | self._overwrites.outstanding
+        selected = self._removal.outstanding | self._overwrites.outstanding | self._dropped.outstanding
+        return TableChanges(history, changed) | flags | selected
+
+    def follow_dropped_columns(self) -> bool:
+        """Keep the selections of dropped columns claimed. Return whether some must be added again by a new claim."""
+        return self._dropped.follow(self._node.meta.state, self.outstanding().selections)
 
     @property
     def _has_rows_to_compare(self) -> bool:

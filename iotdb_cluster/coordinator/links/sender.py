@@ -137,7 +137,10 @@ class Sender:
                 self._tables[table.id] = TableBacklog(
                     self._node, self._connection, self._comparer, declared, self._progress, lambda: self._tables
                 )
-            elif known.declared.follow(table, names[table.id]):
+                continue
+            if known.follow_dropped_columns():
+                self.claims.abandon()
+            if known.declared.follow(table, names[table.id]):
                 known.retry_ms = 0.0
         return self._tables
 

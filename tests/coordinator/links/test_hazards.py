@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data import link_buffers
+from iotdb_cluster.data.link_tracking import LinkTracker
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
 from iotdb_cluster.operations.link_health import check_links
@@ -32,6 +33,11 @@ from tests.support.linked_meters import (
 from tests.support.simulated_wan import Fate, SentRequest
 
 NO_GRACE = {"ttl_grace_ms": 0}
+
+
+def trackers_of(pair: LinkedClusters) -> list[LinkTracker]:
+    machines = pair.edge.nodes[pair.edge.members[0]].context.machines.values()
+    return [tracker for machine in machines for tracker in machine.data.links.trackers.values()]
 
 
 @pytest.fixture
@@ -235,16 +241,44 @@ def test_a_delete_before_a_drop_reaches_the_center_after_its_undo(
     assert_equal(pair, 10)
 
 
-def test_the_tracker_of_a_dropped_table_ends_with_its_undo_record(pair: LinkedClusters) -> None:
-    def has_trackers() -> bool:
-        machines = pair.edge.nodes[pair.edge.members[0]].context.machines.values()
-        return any(machine.data.links.trackers for machine in machines)
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("column", "condition"), [("kw", "time < 2"), ("owner", "meter = 'a'")])
+def test_a_cleared_value_reaches_the_center_after_the_undo_of_its_columns_drop(
+    pair: LinkedClusters, column: str, condition: str, restarts: bool
+) -> None:
+    pair.edge("ALTER TABLE meters ADD COLUMN owner ATTRIBUTE")
+    pair.edge("UPDATE meters SET owner = 'anna'")
+    pair.flush()
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge(f"UPDATE meters SET {column} = NULL WHERE {condition}")
+    pair.edge(f"ALTER TABLE meters DROP COLUMN {column}")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    if restarts:
+        pair.edge.restart()
+    pair.wait(30_000)
+    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    assert_equal(pair, 20, "kw, owner")
 
+
+def test_the_selections_of_a_dropped_column_end_with_its_undo_record(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge("UPDATE meters SET kw = NULL WHERE time < 2")
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert any(tracker.claimed.selections for tracker in trackers_of(pair))
+    assert link_status(pair.edge)["state"] == "CURRENT"
+    pair.edge(f"PURGE UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.wait(lambda: not any(tracker.claimed for tracker in trackers_of(pair)))
+
+
+def test_the_tracker_of_a_dropped_table_ends_with_its_undo_record(pair: LinkedClusters) -> None:
     pair.edge("DROP TABLE meters")
     pair.wait(30_000)
-    assert has_trackers()
+    assert trackers_of(pair)
     pair.edge(f"PURGE UNDO {pair.edge('SHOW UNDO')[0][0]}")
-    pair.wait(lambda: not has_trackers())
+    pair.wait(lambda: not trackers_of(pair))
 
 
 def test_a_tag_that_the_center_has_got_does_not_become_an_attribute_by_an_undo(pair: LinkedClusters) -> None:
