@@ -273,14 +273,6 @@ def test_the_selections_of_a_dropped_column_end_with_its_undo_record(pair: Linke
     pair.wait(lambda: not any(tracker.claimed for tracker in trackers_of(pair)))
 
 
-def test_the_tracker_of_a_dropped_table_ends_with_its_undo_record(pair: LinkedClusters) -> None:
-    pair.edge("DROP TABLE meters")
-    pair.wait(30_000)
-    assert trackers_of(pair)
-    pair.edge(f"PURGE UNDO {pair.edge('SHOW UNDO')[0][0]}")
-    pair.wait(lambda: not trackers_of(pair))
-
-
 def test_a_tag_that_the_center_has_got_does_not_become_an_attribute_by_an_undo(pair: LinkedClusters) -> None:
     pair.edge("ALTER TABLE meters ADD COLUMN tenant ATTRIBUTE")
     pair.edge("ALTER TABLE meters DROP COLUMN tenant")

@@ -138,7 +138,13 @@ def test_trackers_disappear_with_their_table_or_link(trial: Trial, sql: SqlSessi
     PausedLink(trial).take()
     trial.simulation.run_until(3_000)
     assert has_trackers(trial)
-    sql(statement) if statement else trial.decide(commands.DropLink("up", False))
+    if statement:
+        sql(statement)
+        trial.simulation.run_until(3_000)
+        assert has_trackers(trial)  # an undo would need them
+        sql(f"PURGE UNDO {sql('SHOW UNDO')[-1][0]}")
+    else:
+        trial.decide(commands.DropLink("up", False))
     trial.until(lambda: not has_trackers(trial), 3_000)
 
 
