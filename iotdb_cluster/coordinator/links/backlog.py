@@ -112,20 +112,23 @@ class TableBacklog:
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
             self.retry_ms = 0.0
-        self._dropped.follow(self._node.meta.state, self.outstanding().selections + changes.selections)
+        self._dropped.follow(self._node.meta.state, self._outstanding_cells().selections + changes.selections)
 
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
         to_local = self.declared.local_ranges
         ranges = self._history.outstanding(), self._changed.outstanding()
-        flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
         history, changed = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
-        selected = self._removal.outstanding | self._overwrites.outstanding | self._dropped.outstanding
-        return TableChanges(history, changed) | flags | selected
+        return TableChanges(history, changed) | self._outstanding_cells()
+
+    def _outstanding_cells(self) -> TableChanges:
+        """Return the outstanding changes apart from the queued time ranges."""
+        flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
+        return flags | self._removal.outstanding | self._overwrites.outstanding | self._dropped.outstanding
 
     def follow_dropped_columns(self) -> bool:
         """Keep the selections of dropped columns claimed. Return whether some must be added again by a new claim."""
-        return self._dropped.follow(self._node.meta.state, self.outstanding().selections)
+        return self._dropped.follow(self._node.meta.state, self._outstanding_cells().selections)
 
     @property
     def _has_rows_to_compare(self) -> bool:
