@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
+from iotdb_cluster.cluster.replicas.gossip import STALE_MS
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
@@ -19,7 +20,7 @@ from tests.simulator.world import Simulation
 
 GRACE_S = 90  # of a shortened TTL or a step of the clocks; longer than any mistake lasts
 DISK_RESERVE_BYTES = 16 * MIB
-SPACE_NEWS_S = 5  # until all nodes know that a disk has room again
+SPACE_NEWS_S = STALE_MS / 1000 + 1  # until all nodes know that a disk has room again, or forget a stopped one
 SLOW_WORK_MS = (5.0, 25.0)  # for each job of a worker
 
 
