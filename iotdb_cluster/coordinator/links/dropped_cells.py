@@ -20,8 +20,13 @@ def _revivable_series(state: MetaState, table_id: int) -> set[str]:
     }
 
 
+def _may_include(selection: CellSelection, series: set[str]) -> bool:
+    # A deleted row that was written again stays at the center, with its values in the dropped columns.
+    return selection.series is None or not series.isdisjoint(selection.series)
+
+
 class DroppedCells:
-    """The selections of one table that name a dropped column. They are no work, but stay `outstanding`."""
+    """The selections of one table that may include a dropped column. They are no work, but stay `outstanding`."""
 
     def __init__(self, table_id: int) -> None:
         self._table_id = table_id
@@ -31,8 +36,8 @@ class DroppedCells:
     def follow(self, state: MetaState, selections: Sequence[CellSelection]) -> bool:
         """Choose them from all outstanding `selections`. Return whether earlier ones must be claimed again."""
         earlier = self._series
-        dropped = _revivable_series(state, self._table_id) if any(item.series for item in selections) else set()
-        kept = {item.id: item for item in selections if not dropped.isdisjoint(item.series or ())}
+        dropped = _revivable_series(state, self._table_id) if selections else set()
+        kept = {item.id: item for item in selections if dropped and _may_include(item, dropped)}
         has_attributes = any(item.of_attributes for item in kept.values())
         self.outstanding = TableChanges(
             attributes=has_attributes, attributes_removed=has_attributes, selections=tuple(kept.values())

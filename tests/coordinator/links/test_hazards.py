@@ -261,6 +261,41 @@ def test_a_cleared_value_reaches_the_center_after_the_undo_of_its_columns_drop(
     assert_equal(pair, 20, "kw, owner")
 
 
+@pytest.mark.parametrize("condition", ["time = 1", "time = 1 AND kw IS NOT NULL"])
+def test_a_row_that_was_written_again_loses_its_old_value_after_the_undo_of_its_columns_drop(
+    pair: LinkedClusters, condition: str
+) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge(f"DELETE FROM meters WHERE {condition}")
+    pair.edge("INSERT INTO meters (time, meter, state) VALUES (1, 'a', 77)")
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    pair.wait(30_000)
+    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    assert_equal(pair, 19)
+
+
+@pytest.mark.parametrize("deletes_first", [False, True])
+@pytest.mark.parametrize(("series", "rows"), [("a.kw", 2), ("*.kw", 2), ("a.k*", 2), ("**.kw", 2), ("a.*", 1)])
+def test_a_delete_in_the_tree_reaches_the_center_after_the_undo_of_its_columns_drop(
+    pair: LinkedClusters, series: str, rows: int, deletes_first: bool
+) -> None:
+    pair.edge("INSERT INTO root.grid.a (time, kw, hz) VALUES (1, 1.5, 50.0), (2, 2.5, 50.0)", tables=False)
+    pair.edge("CREATE VIEW grid (meter TAG, power DOUBLE FIELD FROM kw, hz DOUBLE FIELD) AS root.grid.**")
+    assert_equal(pair, 2, "power, hz", "grid")
+    pair.edge("ALTER LINK center PAUSE")
+    statements = [f"DELETE FROM root.grid.{series} WHERE time = 1", "ALTER VIEW grid DROP COLUMN power"]
+    for statement in statements if deletes_first else reversed(statements):
+        pair.edge(statement, tables=statement.startswith("ALTER"))
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    pair.wait(30_000)
+    (drop,) = (record for record in pair.edge.records("SHOW UNDO") if "DROP" in record["Statement"])
+    pair.edge(f"UNDO {drop['Number']}")
+    assert_equal(pair, rows, "power, hz", "grid")
+
+
 def test_the_selections_of_a_dropped_column_end_with_its_undo_record(pair: LinkedClusters) -> None:
     pair.edge("ALTER LINK center PAUSE")
     pair.edge("UPDATE meters SET kw = NULL WHERE time < 2")
