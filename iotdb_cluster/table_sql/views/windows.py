@@ -17,19 +17,18 @@ from iotdb_cluster.tables.errors import semantic_error
 
 _YEAR_S = 366 * DAY_S
 _ZONE_STEP_S = 900  # the offsets of today's time zones are multiples of this
-_LOCAL_CELL_S_MIN = 30  # each new cell costs an insert some work
 _SAMPLE_TIMES_S = (1_736_900_000, 1_752_500_000)  # in winter and in summer
 WINDOW_YEARS_MAX = 10
 
 
 def _local_grid(bins: Bins) -> tuple[int, int]:
-    """Return the width and origin of cells that each lie within one local window, unless they would be too short.
+    """Return the width and origin of cells that each lie within one local window, but last at least a second.
 
     A row in a cell that reaches into a frozen window counts as a gap.
     """
     second = bins.calendar.per_second
     width = math.gcd(bins.longest, _ZONE_STEP_S * second)
-    if width < _LOCAL_CELL_S_MIN * second:
+    if width < second:  # each new cell costs an insert some work
         return min(bins.longest, _ZONE_STEP_S * second), 0
     return width, bins.calendar.units_of(bins.origin) % width
 

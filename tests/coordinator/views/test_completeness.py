@@ -104,6 +104,20 @@ def test_a_row_just_after_a_frozen_local_window_is_no_gap(
     assert (refreshed(sql), status(sql)["state"]) == ([(start, "a", 7)], "INCOMPLETE")
 
 
+@pytest.mark.parametrize("length_s", [610, 3_607])
+def test_a_row_just_after_a_frozen_local_window_of_odd_length_is_no_gap(
+    trial: Trial, sql: SqlSession, length_s: int
+) -> None:
+    bucket = f"time_bucket({length_s}s, time, 'Europe/Berlin')"
+    time = start_of_next_hour(trial) - 5 * HOUR
+    ((start, now),) = sql(f"SELECT {bucket}, now() FROM (SELECT CAST({time} AS TIMESTAMP) AS time) t")
+    sql(CREATE_HOURLY.replace("date_bin(1h, time)", bucket))
+    refreshed(sql)
+    sql(f"ALTER TABLE meters SET PROPERTIES TTL={now - start + 180_000}")
+    insert(sql, [(start, "a", 7)])
+    assert (refreshed(sql), status(sql)["state"]) == ([(start, "a", 7)], "CURRENT")
+
+
 def test_a_late_row_just_before_the_claim_is_a_gap(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
