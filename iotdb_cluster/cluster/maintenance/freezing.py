@@ -96,6 +96,10 @@ class SourceTtls:
                 ttls[*tags, None] = rules.of(*location)  # the device at this very path
         return ttls
 
+    def shortest_ms(self, own_ms: int | None) -> int | None:
+        """Return the shortest TTL of any device, in a source that has the TTL property `own_ms`."""
+        return min((ttl for ttl in (own_ms, *self.by_path.values()) if ttl is not None), default=None)
+
     def cutoffs(self, now_ms: int, precision: str) -> Cutoffs:
         """Return the times before which rows have expired at `now_ms`."""
         return Cutoffs(

@@ -20,7 +20,6 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, covers, intersect, unite
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.common.wording import duration_literal
 from iotdb_cluster.coordinator.alerts.backlog import BacklogRunner, PastWork
 from iotdb_cluster.coordinator.alerts.clock import AlertClock, Clock
 from iotdb_cluster.coordinator.alerts.dated_attributes import FollowedAttributes, relabeled_changes
@@ -41,6 +40,7 @@ from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.shared_searches import SearchRequest, Seat
 from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
+from iotdb_cluster.coordinator.alerts.ttl_limits import ttl_obstacle
 from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
 from iotdb_cluster.coordinator.histories.creation import define_history
 from iotdb_cluster.coordinator.tables.dated_attributes import lacks_history
@@ -74,7 +74,6 @@ UPKEEP_MS = HOUR_MS
 PAUSE_MS_PER_DEVICE = 0.5  # each round has a cost for every device, however few its rows
 SOURCE_WAIT_MS = 1_000  # between the rounds of an alert whose view has not been refreshed yet
 EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
-SOURCE_TTL_MS_MIN = 10_000  # a round must end within a quarter of the TTL
 
 
 class _Work(NamedTuple):
@@ -99,7 +98,8 @@ class AlertRefresher:
         self._precision = node.settings.timestamp_precision
         alert, zone = binding.table, zone_info(binding.derivation.zone)
         self._rule = _rule_of(binding)
-        _check_source_ttls(binding)
+        if obstacle := ttl_obstacle(binding.source_ttls.shortest_ms(binding.source_ttl_ms)):
+            raise RefreshStopped(obstacle)
         try:
             self._plan = plan_alert(definition_of(alert), binding.source, ParseContext(zone, precision=self._precision))
         except CallerError as error:
@@ -472,15 +472,6 @@ class AlertRefresher:
         start = min([now, *(max(low, oldest) for low, high in claimed.common if high >= oldest)])
         nearby = ((max(oldest, start - self._length(JITTER_MS)), start),)
         return min([start, *(low for low, _ in intersect([claimed.times, nearby]))])
-
-
-def _check_source_ttls(binding: DerivedTableBinding) -> None:
-    ttls_ms = [ttl for ttl in (binding.source_ttl_ms, *binding.source_ttls.by_path.values()) if ttl is not None]
-    if (ttl_ms := min(ttls_ms, default=SOURCE_TTL_MS_MIN)) < SOURCE_TTL_MS_MIN:
-        raise RefreshStopped(
-            f"with a TTL of {duration_literal(ttl_ms, 'ms')} in its source, readings expire before they are evaluated: "
-            f"raise it to at least {duration_literal(SOURCE_TTL_MS_MIN, 'ms')}"
-        )
 
 
 def _rule_of(binding: DerivedTableBinding) -> AlertRule:

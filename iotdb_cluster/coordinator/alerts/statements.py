@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh
 from iotdb_cluster.common.errors import CallerError, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX
@@ -20,6 +21,7 @@ from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.access.shared_views import definition_warnings
 from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.alerts.ttl_limits import check_source_ttl
 from iotdb_cluster.coordinator.histories.creation import define_history
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -116,7 +118,7 @@ class AlertStatements:
         if old is not None and statement.if_not_exists:
             return None
         old = old if statement.replace else None
-        self._check_ttl(source, definition.delay)
+        check_source_ttl(SourceTtls.of(state, source).shortest_ms(source.ttl_ms), definition.delay, context.precision)
         if statement.wait_ms is not UNSET:
             self._check_wait(plan)
 
@@ -187,13 +189,6 @@ class AlertStatements:
                 return WarningText(f"the alert was created, but fails: {outcome.failure.message}.")
             ticket = outcome.ticket
         return None
-
-    def _check_ttl(self, source: Table, delay: int) -> None:
-        if source.ttl_ms is not None and from_ms(source.ttl_ms, self._node.settings.timestamp_precision) <= 2 * delay:
-            raise semantic_error(
-                f"the alert could miss episodes, because the TTL of '{source.full_name}' is at most twice the duration "
-                "after FOR: raise the TTL, or shorten the duration"
-            )
 
     async def _check_silence(self, call: StatementCall, plan: AlertPlan, delay: int, now: int) -> None:
         """Refuse a silence that every device of a view would have, or one that no time counts toward."""

@@ -181,8 +181,8 @@ class RollupStatements:
         """Refuse a TTL of the source or of the view that is too short for it, or for a view that reads it."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
         for source in plan.source, *(item.table for item in plan.joined):
-            ttls_ms = [source.ttl_ms, *SourceTtls.of(state, source).by_path.values()]
-            check_source_ttls("this view", new, source.id, ttls_ms, precision)
+            ttl_ms = SourceTtls.of(state, source).shortest_ms(source.ttl_ms)
+            check_source_ttls("this view", new, source.id, [ttl_ms], precision)
         if statement.ttl_ms == changes.DEFAULT_TTL:
             return
         check_own_ttl(new, statement.ttl_ms, precision)

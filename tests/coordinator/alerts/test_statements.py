@@ -324,6 +324,20 @@ def test_an_alert_that_would_outlast_its_readings_is_refused(trial: AlertTrial) 
     trial.sql("CREATE ALERT hot ON brief WHEN temp > 5 FOR 4m")
 
 
+@pytest.mark.parametrize(
+    ("ttl_ms", "duration", "error"),
+    [(10 * MINUTE, "FOR 5m", "could miss episodes.* 10m"), (100, "", "could not run.* 100ms .* at least 10s")],
+)
+def test_a_short_ttl_in_the_tree_refuses_an_alert(trial: AlertTrial, ttl_ms: int, duration: str, error: str) -> None:
+    tree = SqlSession(trial, tables=False)
+    tree("CREATE TIMESERIES root.line.a.temp DOUBLE")
+    tree(f"SET TTL TO root.line.a {ttl_ms}")
+    trial.sql("CREATE VIEW presses (unit TAG, temp FIELD) AS root.line.**")
+    with pytest.raises(CallerError, match=error):
+        trial.sql(f"CREATE ALERT hot ON presses WHEN temp > 5 {duration}")
+    assert trial.sql("SHOW ALERTS") == []
+
+
 def test_the_metrics_name_no_receiver(shared: AlertTrial) -> None:
     metrics = shared.nodes[1].metrics()
     assert "receiver_failing" in [metric.name for metric in metrics]
