@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing, serve_entries
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, Outcomes, PeerMethod
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
-from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, RESTORE_TOGETHER, REVERT_CELLS
+from iotdb_cluster.cluster.transport.undo_messages import CONFIRM_CELLS, RESTORE_CELLS, RESTORE_TOGETHER, REVERT_CELLS
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
@@ -91,7 +91,7 @@ class ComparedInserts:
         self._node = node
         self._writes = writes
         self._locks = _DeviceLocks()
-        for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS):
+        for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, CONFIRM_CELLS, REVERT_CELLS):
             node.calls.serve(method, partial(self._insert, method))
         node.calls.serve(RESTORE_TOGETHER, partial(serve_entries, self._restore_together))
 
@@ -201,7 +201,7 @@ class ComparedInserts:
             return superseded.tolist(), encode_insert(header, [kept], mark) if len(kept) else b""
 
         def restore() -> tuple[list[int], bytes]:
-            return [], _restoring_entry(reader, header, block, payload)
+            return [], _restoring_entry(reader, header, block, payload, keeps_equal=method is CONFIRM_CELLS)
 
         def revert() -> tuple[list[int], bytes]:
             written, earlier = map(as_tablet, blocks)
@@ -211,7 +211,8 @@ class ComparedInserts:
                 return [], encode_row_change(header, REVERSION._replace(deletes_last=True), [*changed, removed])
             return [], encode_row_change(header, REVERSION, changed) if changed else b""
 
-        comparisons = {**dict.fromkeys(_INSERTS, run), FILL_CELLS: fill, RESTORE_CELLS: restore, REVERT_CELLS: revert}
+        comparisons = {FILL_CELLS: fill, RESTORE_CELLS: restore, CONFIRM_CELLS: restore, REVERT_CELLS: revert}
+        comparisons |= dict.fromkeys(_INSERTS, run)
         low, high = span_of(block)
         # Writers must not wait behind long queries.
         pool = Pool.LONG if method in _INSERTS and high - low > gap else Pool.SHORT
@@ -228,9 +229,11 @@ class ComparedInserts:
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _restoring_entry(reader: SnapshotReader, header: EntryHeader, block: Block, payload: bytes) -> bytes:
-    """Return an entry that writes those values of an insert whose cells are empty, or b"" if there are none."""
-    if (rest := without_occupied_cells(reader, tablet := as_tablet(block))) is tablet:
+def _restoring_entry(
+    reader: SnapshotReader, header: EntryHeader, block: Block, payload: bytes, *, keeps_equal: bool = False
+) -> bytes:
+    """Return an entry that writes the values of an insert that replace no others, or b"" if there are none."""
+    if (rest := without_occupied_cells(reader, tablet := as_tablet(block), keeps_equal=keeps_equal)) is tablet:
         return payload
     return encode_insert(header, [rest], insert_mark(payload)) if len(rest) else b""
 

@@ -68,6 +68,8 @@ PULL_SOURCE = PeerMethod("pull undo source", int, SourcePage)
 RESTORE_CELLS = PeerMethod("restore cells", memoryview, list[int])
 # Like `PROPOSE_TOGETHER`, for such entries without common cells. Level 12.
 RESTORE_TOGETHER = PeerMethod("restore cells together", memoryview, list[tuple[None, RemoteFailure | None]])
+# Like `RESTORE_CELLS`, but it also writes the values that are stored already. Level 12.
+CONFIRM_CELLS = PeerMethod("confirm cells", memoryview, list[int])
 # Request: `u32 group`, then a CHANGE_ROWS entry with two blocks: the values of a step, and those before it. Its
 # `RowChange` has the record, number and step of that step's copy.
 REVERT_CELLS = PeerMethod("revert cells", memoryview, list[int])

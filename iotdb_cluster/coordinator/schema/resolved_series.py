@@ -60,6 +60,7 @@ class WriteOptions(NamedTuple):
     fills: bool = False  # values are stored only in cells that have none
     keeps_values: bool = False  # the `compared` rows also fail if they would change any stored value
     is_undo: bool = False  # the rows pass the hold of an undo, and if it `fills`, each series counts by itself
+    confirms: bool = False  # an undo that `fills` also writes the values that are stored already; since level 12
     undo: int = 0  # the id of the record whose undo reverts the rows, or `entries.RESTORED`; since level 12
     sender_of: Callable[[str], str | None] | None = None  # returns the account that writes a device of a table
 

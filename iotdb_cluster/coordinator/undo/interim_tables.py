@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 
-from iotdb_cluster.common.blocks import span_of
+from iotdb_cluster.common.blocks import Tablet, span_of
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.tables.attributes import AttributeValues
 from iotdb_cluster.coordinator.undo.interim_sources import InterimSource, TaggedDevices, fields_regex
 from iotdb_cluster.coordinator.undo.progress import Progress
 from iotdb_cluster.coordinator.undo.replaced_values import ReplacingWriter
@@ -19,6 +21,8 @@ from iotdb_cluster.meta.undo_records import TableMerge, UndoRecord
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.writes.table_mapping import TimedAttribute
+
+type _Store[T] = Callable[[DatabaseRef, T], Awaitable[None]]
 
 
 class InterimMerge:
@@ -50,16 +54,24 @@ class InterimMerge:
     def _moves_cells(self) -> bool:
         return self._is_of_rows or len(self._merge.source.fields) > len(self._writer.mapping().to_attributes)
 
+    async def confirm(self) -> None:
+        """Write the values that the target has too. This must precede the `overwrite` of all merges of the record."""
+        if self._replacing.must_confirm:
+            await self._move_contested(self._replacing.confirm_attributes, self._replacing.confirm_rows)
+
     async def overwrite(self) -> None:
+        await self._move_contested(self._replacing.write_attributes, self._replacing.write_rows)
+
+    async def _move_contested(self, store_attributes: _Store[AttributeValues], store_rows: _Store[Tablet]) -> None:
         """While writers are held back, move the attributes, and the rows that may meet older values in the target."""
         await self._source.close()
         if self._is_of_rows or not self._moves_cells:
-            await self._move_attributes()
+            await self._move_attributes(store_attributes)
         if self._moves_cells:
             last_times = await self._last_times(await self._source.partitions())
             async for tablet in self._source.rows(lambda partition: last_times.get(partition, self._drop_time)):
                 await self._confirm_leadership()
-                await self._writer.write(tablet, partial(self._replacing.write_rows, self._target))
+                await self._writer.write(tablet, partial(store_rows, self._target))
 
     async def fill(self) -> None:
         """Move the other rows, while clients write."""
@@ -72,7 +84,7 @@ class InterimMerge:
         """Keep a deposed leader from overwriting what clients have written since its successor has let them."""
         await self._progress.patiently(self._node.meta.barrier)
 
-    async def _move_attributes(self) -> None:
+    async def _move_attributes(self, store: _Store[AttributeValues]) -> None:
         progress = self._progress
         newest = await self._newest_attributes() if await self._attributes_depend_on_rows() else {}
         async for series in self._source.series():
@@ -84,7 +96,7 @@ class InterimMerge:
             await progress.patiently(partial(progress.services.catalog.ensure, self._target, [moved[:2]]))
             if any(values.values()):
                 await self._confirm_leadership()
-                await self._replacing.write_attributes(self._target, values)
+                await store(self._target, values)
 
     async def _attributes_depend_on_rows(self) -> bool:
         """Return whether an attribute was sent as a field, or as a tag with several values for one device."""

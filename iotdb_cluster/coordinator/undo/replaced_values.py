@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Tablet, span_of
@@ -22,6 +23,14 @@ from iotdb_cluster.meta.undo_records import DroppedDatabases, UndoOrigin, UndoRe
 from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.partition.slots import partition_bounds
+
+
+class _DividedAttributes(NamedTuple):
+    """Interim attributes by what the restored table has: no value, the same one or another one."""
+
+    added: AttributeValues
+    equal: AttributeValues
+    replacing: AttributeValues
 
 
 class ReplacingWriter:
@@ -62,6 +71,29 @@ class ReplacingWriter:
         await node.meta.barrier(deadline)
         return int(value["undo"]) if record is None else record.id
 
+    @property
+    def must_confirm(self) -> bool:
+        """Whether the interim values that replace nothing must first be written, even where they are stored already.
+
+        That protects them from the undo of an earlier statement. Once a value is replaced, it would count among them.
+        """
+        state = self._node.meta.state
+        has_earlier = any(record.id < self._drop.id and record.selections for record in state.undo.all())
+        return state.features.exact_undo and has_earlier and self._record() is None
+
+    async def confirm_rows(self, target: DatabaseRef, tablet: Tablet) -> None:
+        await RowRestorer(self._progress, target).write(tablet, confirms=True)
+
+    async def confirm_attributes(self, target: DatabaseRef, values: AttributeValues) -> None:
+        await self._prepare_history(target, values)
+        divided = await self._progress.patiently(partial(self._divide, target, values))
+        await self._progress.patiently(partial(self._progress.services.attributes.store, target, divided.equal))
+
+    async def _prepare_history(self, target: DatabaseRef, values: AttributeValues) -> None:
+        services = self._progress.services
+        if (table := services.table_at(target.path)) is not None:
+            await self._progress.patiently(lambda _: services.histories.before_values(table, values))
+
     async def write_rows(self, target: DatabaseRef, tablet: Tablet) -> None:
         progress, node = self._progress, self._node
         if not node.meta.state.features.exact_undo:
@@ -78,12 +110,11 @@ class ReplacingWriter:
 
     async def write_attributes(self, target: DatabaseRef, values: AttributeValues) -> None:
         progress, writer = self._progress, self._progress.services.attributes
-        if (table := progress.services.table_at(target.path)) is not None:
-            await progress.patiently(lambda _: progress.services.histories.before_values(table, values))
+        await self._prepare_history(target, values)
         if not self._node.meta.state.features.exact_undo:
             await progress.patiently(partial(writer.store, target, values))
             return
-        added, replacing = await progress.patiently(partial(self._divide, target, values))
+        added, _, replacing = await progress.patiently(partial(self._divide, target, values))
         await progress.patiently(partial(writer.store, target, added))
         if replacing:
             # The one time meets every statement on devices or attributes, but hardly any on rows.
@@ -91,19 +122,16 @@ class ReplacingWriter:
             undo = await progress.patiently(partial(self._select, selection))
             await progress.patiently(partial(writer.undoable(undo).store, target, replacing))
 
-    async def _divide(
-        self, target: DatabaseRef, values: AttributeValues, deadline: Deadline
-    ) -> tuple[AttributeValues, AttributeValues]:
-        """Return the attributes that have no value yet, and those that have another one."""
-        added: AttributeValues = {}
-        replacing: AttributeValues = {}
+    async def _divide(self, target: DatabaseRef, values: AttributeValues, deadline: Deadline) -> _DividedAttributes:
+        added, equal, replacing = divided = _DividedAttributes({}, {}, {})
         devices = list(dict.fromkeys(device for by_device in values.values() for device in by_device))
         async for _, page in self._progress.services.attributes.stored_pages(target, devices, deadline):
             for device, stored in page.items():
                 for key, by_device in values.items():
-                    if (value := by_device.get(device)) is not None and value != stored.get(key):
-                        (replacing if key in stored else added).setdefault(key, {})[device] = value
-        return added, replacing
+                    if (value := by_device.get(device)) is not None:
+                        part = added if key not in stored else equal if value == stored[key] else replacing
+                        part.setdefault(key, {})[device] = value
+        return divided
 
     def report(self) -> None:
         if (record := self._record()) is not None:

@@ -102,9 +102,11 @@ class RowRestorer:
         elif columns := self._existing_columns(tablet):
             await self.write(_with_row_markers(take_columns(tablet, columns)))
 
-    async def write(self, tablet: Tablet, *, overwrites: bool = False) -> None:
+    async def write(self, tablet: Tablet, *, overwrites: bool = False, confirms: bool = False) -> None:
         """Store points whose series are known to have their types."""
-        restore = partial(self._progress.services.writer.restore, tablet, overwrites=overwrites, undo=self._undo)
+        restore = partial(
+            self._progress.services.writer.restore, tablet, overwrites=overwrites, confirms=confirms, undo=self._undo
+        )
         await self._progress.patiently(restore)
 
     def _existing_columns(self, tablet: Tablet) -> list[int]:

@@ -141,6 +141,8 @@ class _Attempt:
         ]
         if self._record.holds_writers:
             for merge in merges:
+                await merge.confirm()
+            for merge in merges:
                 await merge.overwrite()
             await self._advance(UndoEvent.WRITERS_RELEASED)
             self._record = self._current()

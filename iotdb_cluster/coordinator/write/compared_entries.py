@@ -10,7 +10,7 @@ import numpy as np
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
-from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, RESTORE_TOGETHER
+from iotdb_cluster.cluster.transport.undo_messages import CONFIRM_CELLS, RESTORE_CELLS, RESTORE_TOGETHER
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError
@@ -45,7 +45,7 @@ class ComparedEntries:
 
         If the write `fills`, it leaves out the values whose cells have one, which is no failure.
         """
-        if options.is_undo and self._node.meta.state.features.exact_undo:
+        if options.is_undo and not options.confirms and self._node.meta.state.features.exact_undo:
             return await self._restore(located, options, deadline)
         by_shard: dict[tuple[int, int], list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
@@ -96,7 +96,8 @@ class ComparedEntries:
 
         open_shard = partial(self._open_shard, part, deadline)
         insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED
-        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if options.fills else insert
+        restore = CONFIRM_CELLS if options.confirms else RESTORE_CELLS
+        method = restore if options.is_undo else FILL_CELLS if options.fills else insert
         return ProposedEntry(payload, open_shard, method=method, joint_method=RESTORE_TOGETHER)
 
     async def _write_block(

@@ -252,15 +252,17 @@ class BlockWriter:
             raise errors[0]
         return shard_keys
 
-    async def restore(self, block: Block, deadline: Deadline, *, overwrites: bool, undo: int = 0) -> None:
+    async def restore(
+        self, block: Block, deadline: Deadline, *, overwrites: bool, confirms: bool = False, undo: int = 0
+    ) -> None:
         """Write old points, whatever their age, by default only into empty cells. After a CallerError, repeat it.
 
-        For `undo`, see `WriteOptions`.
+        For `confirms` and `undo`, see `WriteOptions`.
         """
         dialect = CURRENT_DIALECT if is_table_path(block.devices.names[0]) else DEFAULT_DIALECT
         options = WriteOptions(dialect, lenient=True, ignores_ttl=True, fills=not overwrites, is_undo=True)
         if self._node.meta.state.features.exact_undo:
-            options = options._replace(undo=undo)
+            options = options._replace(confirms=confirms, undo=undo)
         now_ms = self._node.world.clock.wall_ms()
         failures = await self._insert(batch_of([block]), now_ms, deadline, options, StartPolicy.NOW)
         if (error := most_severe(failure.error for failure in failures)) is not None:

@@ -19,11 +19,23 @@ from iotdb_cluster.tables.layout import ROW_MARKER
 _MARKER_KEY = (ROW_MARKER, DataType.BOOLEAN)
 
 
-def without_occupied_cells(reader: SnapshotReader, tablet: Tablet) -> Tablet:
-    """Return the values of a tablet whose series have none at their times. That may be the same object."""
+def without_occupied_cells(reader: SnapshotReader, tablet: Tablet, *, keeps_equal: bool = False) -> Tablet:
+    """Return the values of a tablet whose series have none at their times. That may be the same object.
+
+    With `keeps_equal`, so are those that are stored already. A row of a table keeps its marker with any of its values,
+    because only a write of the marker protects a row from the undo of the load that has added it.
+    """
     is_occupied = occupied_cells(reader, tablet)
     if not is_occupied.any():
         return tablet
+    if keeps_equal:
+        stored = stored_fields(reader, tablet, list(tablet.shape.column_indexes))
+        is_occupied &= ~np.array([are_same(old, new.dense()) for old, new in zip(stored, tablet.columns, strict=True)])
+    if is_table_path(tablet.devices.names[0]) and (marker := tablet.shape.column_indexes.get(_MARKER_KEY)) is not None:
+        has_value = np.array([column.mask() for column in tablet.columns])
+        has_value[marker] = False
+        is_occupied[marker] |= (has_value & is_occupied).any(axis=0) & keeps_equal
+        is_occupied[marker] &= ~(has_value & ~is_occupied).any(axis=0)
     columns = [column.dense().masked(~taken) for column, taken in zip(tablet.columns, is_occupied, strict=True)]
     rows = np.flatnonzero(np.logical_or.reduce([column.mask() for column in columns]))
     return Tablet(tablet.devices.take(rows), tablet.shape, tablet.times[rows], [column[rows] for column in columns])
@@ -66,7 +78,7 @@ def reverted_cells(
         is_added &= ~rows_with_other_series(reader, written, own)
     is_due &= ~is_added
     is_due[marker] = False
-    # A merge writes no marker for a row that exists, and a null in its place would remove the row.
+    # A row that stays needs its marker: an earlier null in its place would remove the row.
     columns = [stored[marker] if number == marker else old for number, old in enumerate(earlier.columns)]
     changed = blocks_of_cells(Tablet(earlier.devices, earlier.shape, earlier.times, columns), is_due, marker)
     return Reversion(changed, _cells(written, [marker], is_added) if is_added.any() else None)

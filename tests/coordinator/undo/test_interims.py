@@ -13,6 +13,7 @@ from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.backup.scenario import Plant
+from tests.coordinator.undo.loads import Load
 from tests.coordinator.undo.support import READINGS, WEEK, everything, insert, listed, readings, slip, tree_session
 from tests.coordinator.views.support import CREATE_HOURLY, HOURLY_QUERY, create_user, refreshed, refuses
 from tests.support.simulated_cluster import Trial
@@ -249,6 +250,38 @@ def test_values_that_interim_rows_replace_can_be_brought_back(trial, sql, drop, 
         assert row == {
             name: wrong.get(name) if old is None and is_written[name] else old for name, old in before[key].items()
         }
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+@pytest.mark.parametrize(("column", "value"), [("kw", 7.0), ("note", "later")])
+def test_a_row_that_a_load_has_added_keeps_its_interim_values(trial, sql, column, value, replaces):
+    before, load = readings(sql), Load(trial, "meters")
+    load.write(["meter", "kw"], [(0, "a", 7.0), (1, "a", 7.0), (2, "a", 7.0), (3, "a", 7.0)])
+    drop = slip(sql, "DROP TABLE meters")
+    sql("CREATE TABLE meters (meter TAG, kw DOUBLE, note STRING)")
+    insert(sql, [(1, "a", value)], f"time, meter, {column}")
+    if replaces:
+        insert(sql, [(2, "a", 8.0)], "time, meter, kw")
+    for replaced in re.findall(r"UNDO (\d+) brings back", sql.message(f"UNDO {drop}")):
+        sql(f"UNDO {replaced}")
+    sql(f"UNDO {load.number}")
+    kept = (1, "a", value, None) if column == "kw" else (1, "a", None, value)
+    assert readings(sql) == [*before[:3], kept, *before[3:]]
+
+
+@pytest.mark.parametrize("drop", ["DROP TABLE meters", "ALTER TABLE meters DROP COLUMN {column}"])
+@pytest.mark.parametrize(("column", "kind", "value"), [("kw", "DOUBLE", 7.0), ("model", "ATTRIBUTE", "new")])
+def test_an_interim_value_stays_if_an_undone_update_had_set_the_same(sql, drop, column, kind, value):
+    query = f"SELECT meter, {column} FROM meters WHERE time = 0 ORDER BY meter"
+    before = sql(query)
+    update = slip(sql, f"UPDATE meters SET {column} = {value!r}")
+    number = slip(sql, drop.format(column=column))
+    sql("CREATE TABLE IF NOT EXISTS meters (meter TAG)")
+    sql(f"ALTER TABLE meters ADD COLUMN {column} {kind}")
+    insert(sql, [(0, "a", value)], f"time, meter, {column}")
+    sql(f"UNDO {number}")
+    sql(f"UNDO {update}")
+    assert sql(query) == [("a", value), *before[1:]]
 
 
 def test_a_replaced_value_from_before_a_widening_can_be_brought_back(trial, sql):
