@@ -16,9 +16,9 @@ from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unit
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
-from iotdb_cluster.coordinator.links.dropped_cells import DroppedCells
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable, send_declarations
 from iotdb_cluster.coordinator.links.overwrites import Overwrites
+from iotdb_cluster.coordinator.links.postponed_cells import PostponedCells
 from iotdb_cluster.coordinator.links.progress import LinkProgress
 from iotdb_cluster.coordinator.links.removal import Removal
 from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
@@ -65,7 +65,7 @@ class TableBacklog:
         self._history = SliceQueue()  # times whose comparison only adds what the center lacks
         self._removal = Removal(node, connection, comparer, declared, self.progress, self._source_removals)
         self._overwrites = Overwrites(node, comparer, declared)
-        self._dropped = DroppedCells(declared.table.id)
+        self._postponed = PostponedCells(node, declared)
         # An earlier connection may have released attributes before the center had their devices.
         self._attributes = _UNKNOWN_ATTRIBUTES
         self._compared_attributes = TableChanges()  # taken from `_attributes`, and claimed until the comparison ends
@@ -112,23 +112,23 @@ class TableBacklog:
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
             self.retry_ms = 0.0
-        self._dropped.follow(self._node.meta.state, self._outstanding_cells().selections + changes.selections)
+        self._postponed.add(changes)
 
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
         to_local = self.declared.local_ranges
         ranges = self._history.outstanding(), self._changed.outstanding()
         history, changed = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
-        return TableChanges(history, changed) | self._outstanding_cells()
+        return TableChanges(history, changed) | self._unsent_cells() | self._postponed.outstanding
 
-    def _outstanding_cells(self) -> TableChanges:
-        """Return the outstanding changes apart from the queued time ranges."""
+    def _unsent_cells(self) -> TableChanges:
+        """Return the work apart from the queued time ranges."""
         flags = self._attributes | self._compared_attributes if self.declared.table.attributes else TableChanges()
-        return flags | self._removal.outstanding | self._overwrites.outstanding | self._dropped.outstanding
+        return flags | self._removal.outstanding | self._overwrites.outstanding
 
-    def follow_dropped_columns(self) -> bool:
-        """Keep the selections of dropped columns claimed. Return whether some must be added again by a new claim."""
-        return self._dropped.follow(self._node.meta.state, self._outstanding_cells().selections)
+    def follow_postponed(self) -> bool:
+        """Adapt the postponed selections to the meta state. Return whether a new claim must add them again."""
+        return self._postponed.follow(self._unsent_cells())
 
     @property
     def _has_rows_to_compare(self) -> bool:
@@ -197,9 +197,10 @@ class TableBacklog:
 
     async def run(self, step: Callable[[], Awaitable[Compared | None]]) -> Compared | None:
         """Run a step, and record its outcome."""
-        compared = None
+        compared, deletes = None, self._removal.outstanding
         with self.recording_failures():
             compared = await step()
+            self._postponed.add(deletes)  # a TTL may have been shortened during their last step
             self._record_success(compared)
         return compared
 

@@ -282,16 +282,17 @@ class DeclaredTable:
         """Return the time from which the center has no newer values than this edge."""
         return self._scaled(outdated_before(self._connection.link(), self.table))
 
-    def _cutoffs(self) -> Cutoffs:
+    def cutoffs(self) -> Cutoffs:
+        """Return the times, in this cluster's precision, from which no row of a device can have expired."""
         return complete_from(self._node, self.table, self._node.world.clock.wall_ms())
 
     def first_unexpired(self) -> int:
         """Return the earliest time at which either end still has the rows of some device."""
-        return max(self._scaled(self._cutoffs().earliest), self.first_wanted())
+        return max(self._scaled(self.cutoffs().earliest), self.first_wanted())
 
     def limited(self, mapping: TableMapping, scope: Scope) -> Scope:
         """Return a scope of rows with the horizon of the table's sources, and the times at which its devices expire."""
-        cutoffs = tuple((path, self._scaled(time)) for path, time in self._cutoffs().by_path.items())
+        cutoffs = tuple((path, self._scaled(time)) for path, time in self.cutoffs().by_path.items())
         tags = sorted(mapping.tag_positions, key=mapping.tag_positions.__getitem__) if len(cutoffs) > 1 else ()
         return structs.replace(scope, horizon=self.source_horizon, cutoff_tags=tuple(tags), cutoffs=cutoffs)
 

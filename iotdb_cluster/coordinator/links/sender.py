@@ -138,10 +138,10 @@ class Sender:
                     self._node, self._connection, self._comparer, declared, self._progress, lambda: self._tables
                 )
                 continue
-            if known.follow_dropped_columns():
-                self.claims.abandon()
             if known.declared.follow(table, names[table.id]):
                 known.retry_ms = 0.0
+            if known.follow_postponed():
+                self.claims.abandon()
         return self._tables
 
     def _tracked(self) -> list[TrackedTable]:

@@ -308,6 +308,51 @@ def test_the_selections_of_a_dropped_column_end_with_its_undo_record(pair: Linke
     pair.wait(lambda: not any(tracker.claimed for tracker in trackers_of(pair)))
 
 
+@pytest.fixture
+def pair_with_grace() -> Iterator[LinkedClusters]:
+    """Clusters with a grace period of five minutes, whose link has sent rows of a table and of the tree."""
+    with LinkedClusters(edge_settings={"ttl_grace_ms": 300_000}) as clusters:
+        create_meters(clusters.edge)
+        insert(clusters.edge, range(10))
+        clusters.edge("INSERT INTO root.grid.a (time, kw) VALUES (1, 1.5), (2, 2.5)", tables=False)
+        clusters.edge("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
+        clusters.link()
+        clusters.flush()
+        yield clusters
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("deletes_first", [False, True])
+@pytest.mark.parametrize(("table", "count"), [("meters", 16), ("grid", 1)])
+def test_a_delete_reaches_the_center_after_a_mistyped_ttl(
+    pair_with_grace: LinkedClusters, table: str, count: int, deletes_first: bool, restarts: bool
+) -> None:
+    pair, tables = pair_with_grace, table == "meters"
+    set_ttl = "ALTER TABLE meters SET PROPERTIES TTL={}" if tables else "SET TTL TO root.grid.a {}"
+    statements = [f"DELETE FROM {'meters' if tables else 'root.grid.a.kw'} WHERE time < 2", set_ttl.format(100)]
+    pair.edge("ALTER LINK center PAUSE")
+    for statement in statements if deletes_first else reversed(statements):
+        pair.edge(statement, tables=tables)
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    if restarts:
+        pair.edge.restart()
+    pair.wait(30_000)
+    pair.edge(set_ttl.format(100 * 365 * DAY_MS), tables=tables)
+    assert_equal(pair, count, "kw", table)
+
+
+def test_a_delete_of_hidden_rows_ends_with_the_grace_period(pair_with_grace: LinkedClusters) -> None:
+    pair = pair_with_grace
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES TTL={DAY_MS}")
+    pair.edge("DELETE FROM meters WHERE time < 2")
+    pair.flush()
+    assert any(tracker.claimed.selections for tracker in trackers_of(pair))
+    pair.wait(400_000)
+    assert not any(tracker.claimed for tracker in trackers_of(pair))
+    assert len(center_rows(pair)) == 20
+
+
 def test_a_tag_that_the_center_has_got_does_not_become_an_attribute_by_an_undo(pair: LinkedClusters) -> None:
     pair.edge("ALTER TABLE meters ADD COLUMN tenant ATTRIBUTE")
     pair.edge("ALTER TABLE meters DROP COLUMN tenant")
