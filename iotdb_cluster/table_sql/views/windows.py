@@ -30,7 +30,9 @@ def _local_grid(bins: Bins) -> tuple[int, int]:
     width = math.gcd(bins.longest, _ZONE_STEP_S * second)
     if width < second:  # each new cell costs an insert some work
         return min(bins.longest, _ZONE_STEP_S * second), 0
-    return width, bins.calendar.units_of(bins.origin) % width
+    origin = bins.calendar.units_of(bins.origin) % width
+    finer = math.gcd(width, origin)  # a clock change can start a window too
+    return (finer, 0) if finer >= second else (width, origin)
 
 
 class RollupWindows:
