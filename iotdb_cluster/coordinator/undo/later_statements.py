@@ -115,7 +115,7 @@ def _live_databases(state: MetaState, record: UndoRecord) -> list[DatabaseRef]:
             databases.append(database)
     if not databases:
         text = f"the table or database of statement {record.number} no longer exists"
-        raise refusal(f"{text}. Restore a backup instead")
+        raise refusal(f"{text}, or was merged into a newer one. Restore a backup instead")
     return databases
 
 
