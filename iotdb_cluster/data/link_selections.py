@@ -33,10 +33,11 @@ class CellSelection(msgspec.Struct, frozen=True, omit_defaults=True):
     high: int
     of_attributes: bool = False  # then each device has one row, at time 0
     patterns: tuple[PathPattern, ...] = ()
-    series: tuple[str, ...] | None = None  # the measurements or attribute keys of the rows; None for whole rows
+    series: tuple[str, ...] | None = None  # the selected measurements or attribute keys; None for all
     devices: tuple[str, ...] = ()
     device_runs: str = ""
     time_runs: str = ""
+    origin: str = ""  # the id of the patterns of which this is a part; since cluster level 12
 
     def rows(self) -> tuple[Int64Array, Int64Array]:
         """Return the index in `devices` and the time of each row."""
@@ -61,6 +62,12 @@ def _with_id(selection: CellSelection) -> CellSelection:
     encoded = msgspec.json.encode(selection)
     size = SELECTION_BYTES + max(selection.size, len(encoded))
     return msgspec.structs.replace(selection, id=hashlib.sha256(encoded).hexdigest()[:20], size=size)
+
+
+def part_of(selection: CellSelection, low: int, high: int, series: tuple[str, ...] | None) -> CellSelection:
+    """Return the patterns of a selection with other times and series."""
+    origin = selection.origin or selection.id
+    return _with_id(msgspec.structs.replace(selection, id="", size=0, low=low, high=high, series=series, origin=origin))
 
 
 def spans_of(selections: Iterable[CellSelection]) -> Intervals:

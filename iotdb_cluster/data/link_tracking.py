@@ -101,6 +101,11 @@ class TableChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     def selected(self, *, removes: bool, of_attributes: bool = False) -> tuple[CellSelection, ...]:
         return tuple(item for item in self.selections if (item.removes, item.of_attributes) == (removes, of_attributes))
 
+    def with_known_origin(self, parts: Iterable[CellSelection]) -> tuple[CellSelection, ...]:
+        """Return those of some selections that are parts of these, or of what these are parts of."""
+        origins = {item.origin or item.id for item in self.selections}
+        return tuple(part for part in parts if part.origin in origins)
+
     def __bool__(self) -> bool:
         return any(astuple(self))
 
@@ -176,6 +181,8 @@ class ReleaseLinkChanges(EntryBody[None], frozen=True, omit_defaults=True):
     claim: ClaimId
     kept: tuple[tuple[int, TableChanges], ...]
     kept_selections: tuple[tuple[int, tuple[str, ...]], ...] = ()  # their ids; `kept` has none
+    # New selections, which are added if the claim has one of the same origin. Since cluster level 12.
+    parts: tuple[tuple[int, tuple[CellSelection, ...]], ...] = ()
 
 
 class ForgetLinkTrackers(EntryBody[None], frozen=True):
@@ -415,12 +422,13 @@ class GroupLinks:
 
     def release(self, body: ReleaseLinkChanges) -> None:
         kept = dict(body.kept)
-        kept_ids = dict(body.kept_selections)
+        kept_ids, parts = dict(body.kept_selections), dict(body.parts)
         self._selected_bytes = None
         for tracker in self.trackers.values():
             if (tracker.link, tracker.claim) == (body.link, body.claim) and tracker.claimed:
                 ids = set(kept_ids.get(tracker.source.table, ()))
                 selections = tuple(item for item in tracker.claimed.selections if item.id in ids)
+                selections += tracker.claimed.with_known_origin(parts.get(tracker.source.table, ()))
                 tracker.claimed &= kept.get(tracker.source.table, NO_CHANGES)
                 tracker.claimed = replace(tracker.claimed, selections=selections)
 

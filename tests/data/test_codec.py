@@ -63,6 +63,7 @@ from iotdb_cluster.data.entries import (
     encode_shards,
     shard_headers,
 )
+from iotdb_cluster.data.link_selections import deleted_series, part_of
 from iotdb_cluster.data.link_tracking import (
     ClaimLinkChanges,
     ForgetLinkTrackers,
@@ -225,6 +226,9 @@ BODIES: list[EntryBody] = [
     ReleaseChanges((1, 2, 3), ((1, 10),), ((-5, 30),)),
     ClaimLinkChanges(9, (TrackedTable(7, (5,), "v", True),), 60_000, 12),
     ReleaseLinkChanges(9, (1, 2, 3), ((7, TableChanges(deleted=((1, 10),), attributes=True)),)),
+    ReleaseLinkChanges(
+        9, (1, 2, 3), (), (), ((7, (part_of(deleted_series([PathPattern.parse("root.a")], 1, 9), 2, 5, ("s",)),)),)
+    ),
     ForgetLinkTrackers(((9, 7),)),
     Expire(5, (SparedRows(9, 7, -3, TableChanges(history=((1, 10),))),)),
     ListPartition(17),

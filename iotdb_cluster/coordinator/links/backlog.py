@@ -200,7 +200,8 @@ class TableBacklog:
         compared, deletes = None, self._removal.outstanding
         with self.recording_failures():
             compared = await step()
-            self._postponed.add(deletes)  # a TTL may have been shortened during their last step
+            if deletes != self._removal.outstanding:  # a TTL may have been shortened during their last step
+                self._postponed.add(deletes)
             self._record_success(compared)
         return compared
 

@@ -1,30 +1,49 @@
-"""Keeps the selections that a link cannot send in full now, but must send if a mistake is corrected."""
+"""Keeps the parts of selections that a link cannot send now, but must send if a mistake is corrected."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
-from iotdb_cluster.data.link_selections import CellSelection
+from iotdb_cluster.data.link_selections import CellSelection, part_of
 from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.layout import attribute_key, field_series
 
-_NOTHING_HIDDEN = Cutoffs.uniform(INT64_MIN)
+_NO_CUTOFFS = Cutoffs.uniform(INT64_MIN)
 
 
-def _may_include(selection: CellSelection, series: set[str]) -> bool:
-    # A deleted row that was written again stays at the center, with its values in the dropped columns.
-    return bool(series) and (selection.series is None or not series.isdisjoint(selection.series))
+class _Absent(NamedTuple):
+    """What can return: the `series` of dropped columns, and the rows at some `times` before the `cutoffs`."""
 
+    series: frozenset[str]
+    times: Intervals
+    cutoffs: Cutoffs
 
-def _removes_before(selection: CellSelection, time: int) -> bool:
-    return selection.removes and not selection.of_attributes and selection.low < time
+    def parts(self, selection: CellSelection) -> Iterator[CellSelection]:
+        """Yield what a selection has of it. Patterns are narrowed, as they also match rows that the center adds."""
+        # A deleted row that was written again stays at the center, with its values in the dropped columns.
+        series = self.series if selection.series is None else self.series.intersection(selection.series)
+        span = selection.low, selection.high
+        hidden = intersect([(span,), self.times]) if selection.removes and not selection.of_attributes else ()
+        if not selection.patterns:
+            yield from [selection] if series or hidden else ()
+            return
+        if series:
+            yield part_of(selection, *span, tuple(sorted(series)))
+        for low, high in hidden:
+            is_unchanged = selection.origin and high == selection.high  # or it would be replaced as time passes
+            yield selection if is_unchanged else part_of(selection, low, high, selection.series)
 
 
 class PostponedCells:
-    """The selections of one table that reach into a dropped column, or into rows that are hidden in a grace period.
+    """The selected cells of one table that are in a dropped column, or hidden during a grace period.
 
     They are no work, but stay `outstanding` for as long as the column or the rows can return.
     """
@@ -32,45 +51,67 @@ class PostponedCells:
     def __init__(self, node: NodeContext, table: DeclaredTable) -> None:
         self._node = node
         self._table = table
-        # What they lack: if any of it returns, they are sent again.
-        self._dropped: set[str] = set()
-        self._hidden = _NOTHING_HIDDEN
-        self.outstanding = NO_CHANGES
+        self._clear()
 
-    def _revivable_series(self) -> set[str]:
-        """Return the series and attribute keys of the columns whose drop can still be undone."""
-        return {
-            series
-            for column in self._node.meta.state.undo.dropped_columns(self._table.table.id)
-            for series in (field_series(column) if column.category is Category.FIELD else [attribute_key(column)])
-        }
+    def _clear(self) -> None:
+        self._parts: dict[tuple[str, tuple[str, ...] | None], CellSelection] = {}  # by origin and series
+        self._deleted = NO_CHANGES
+        # If anything that these leave out returns, the parts are sent.
+        self._dropped = frozenset[str]()
+        self._cutoffs = _NO_CUTOFFS
 
-    def _revivable_before(self) -> Cutoffs:
-        """Return the times before which rows are hidden, if the correction of a TTL or a clock can still show some."""
-        grace = self._node.meta.state.grace
-        is_held = grace.steps or any(database in grace.holds for database in self._table.tracked.databases)
-        return self._table.cutoffs() if is_held else _NOTHING_HIDDEN
+    @property
+    def outstanding(self) -> TableChanges:
+        flag = any(item.of_attributes for item in self._parts.values())
+        selections = tuple(self._parts.values())
+        return self._deleted | TableChanges(attributes=flag, attributes_removed=flag, selections=selections)
+
+    def _absent(self) -> _Absent:
+        node, table = self._node, self._table.table
+        state = node.meta.state
+        series = frozenset(
+            name
+            for column in state.undo.dropped_columns(table.id)
+            for name in (field_series(column) if column.category is Category.FIELD else [attribute_key(column)])
+        )
+        databases = source_databases(state, table)
+        if not (state.grace.steps or any(database.id in state.grace.holds for database in databases)):
+            return _Absent(series, (), _NO_CUTOFFS)
+        trusted_ms = node.clock.without_steps(state.grace, node.world.clock.wall_ms())
+        earlier = SourceTtls.of_policies(table, list(map(node.erasure_policy, databases)))
+        cutoffs = self._table.cutoffs()
+        times = earlier.cutoffs(trusted_ms, node.settings.timestamp_precision).until(cutoffs)
+        return _Absent(series, times, cutoffs)
 
     def add(self, changes: TableChanges) -> None:
-        """Keep those of some deletes and overwrites that cannot be sent in full."""
-        if not (changes.selections or changes.deleted):
+        """Keep what cannot be sent of some deletes and overwrites."""
+        if not ((changes.selections or changes.deleted) and self._node.meta.state.features.exact_undo):
             return
-        dropped, hidden = self._revivable_series(), self._revivable_before()
-        latest = hidden.latest
-        kept = tuple(
-            item for item in changes.selections if _may_include(item, dropped) or _removes_before(item, latest)
-        )
-        deleted = tuple(times for times in changes.deleted if dropped or times[0] < latest)
-        if kept or deleted:
-            flag = any(item.of_attributes for item in kept)
-            self.outstanding |= TableChanges(deleted=deleted, attributes=flag, attributes_removed=flag, selections=kept)
-            self._dropped |= dropped
-            self._hidden |= hidden
+        if not ((absent := self._absent()).series or absent.times):
+            return
+        for part in (part for selection in changes.selections for part in absent.parts(selection)):
+            known = self._parts.get(key := (part.origin or part.id, part.series), part)
+            low, high = min(known.low, part.low), max(known.high, part.high)
+            self._parts[key] = (
+                known if (low, high) == (known.low, known.high) else part_of(part, low, high, part.series)
+            )
+        deleted = changes.deleted if absent.series else intersect([changes.deleted, absent.times])
+        self._deleted |= TableChanges(deleted=deleted)
+        if self._parts or self._deleted:
+            self._dropped |= absent.series
+            self._cutoffs |= absent.cutoffs
+
+    def _is_merging(self) -> bool:
+        """Whether an undo has yet to end the break of an interim column, which would protect the center's values."""
+        merges = (merge for record in self._node.meta.state.undo.unfinished for merge in record.table_merges)
+        return any(merge.target_id in self._table.tracked.databases for merge in merges)
 
     def follow(self, unsent: TableChanges) -> bool:
-        """Adapt to a change of the meta state. Return whether the kept changes must be claimed and sent again."""
-        earlier, dropped, hidden = self.outstanding, self._dropped, self._hidden
-        is_due = bool(earlier) and not (dropped <= self._revivable_series() and self._table.cutoffs().covers(hidden))
-        self.outstanding, self._dropped, self._hidden = NO_CHANGES, set(), _NOTHING_HIDDEN
-        self.add(unsent | earlier)
-        return is_due
+        """Adapt to a change of the meta state. Return whether the outstanding changes must be claimed and sent."""
+        if (earlier := self.outstanding) and not self._is_merging():
+            is_due = not (self._dropped <= self._absent().series and self._table.cutoffs().covers(self._cutoffs))
+            self._clear()
+            self.add(unsent | earlier)
+            return is_due
+        self.add(unsent)
+        return False

@@ -47,6 +47,12 @@ class _Condition(NamedTuple):
     prefixes: tuple[tuple[str, str], ...] = ()
 
 
+def _common_columns(left: Columns, right: Columns) -> Columns:
+    if left is None or right is None:
+        return right if left is None else left
+    return tuple(name for name in left if name in right)
+
+
 def _occupied_times(selection: CellSelection) -> Intervals:
     """Return ranges that have all listed rows, without the long times between scattered ones."""
     span = selection.low, selection.high
@@ -91,8 +97,8 @@ class SelectedCells:
         for selection in selections:
             for pattern in selection.patterns:
                 conditions = self._table_conditions(pattern) if view is None else self._tree_conditions(view, pattern)
-                for columns, tags, prefixes in conditions:
-                    if columns != ():
+                for matched, tags, prefixes in conditions:
+                    if (columns := _common_columns(matched, self._columns(selection.series))) != ():
                         key = SelectedRange(
                             *self._scaled(selection.low, selection.high), columns, tuple(tags), (), prefixes
                         )

@@ -85,13 +85,16 @@ class LinkTrackers:
 
     def _release_entry(self, claim: GroupClaim, kept: Mapping[int, TableChanges]) -> ReleaseLinkChanges:
         tables = [table for table in claim.tables if table in kept]
-        selections = []
+        selections, parts = [], []
         for table in tables:
             claimed = {item.id for item in claim.tables[table].selections}
             if ids := tuple(item.id for item in kept[table].selections if item.id in claimed):
                 selections.append((table, ids))
+            new = (item for item in kept[table].selections if item.id not in claimed)
+            if known := claim.tables[table].with_known_origin(new):
+                parts.append((table, known))
         times = tuple((table, replace(kept[table], selections=())) for table in tables)
-        return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections))
+        return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections), tuple(parts))
 
     async def _propose[Outcome](self, group: int, body: EntryBody[Outcome]) -> Outcome:
         return await self._node.proposals.propose_body_once(group, body, self._node.deadline(CALL_TIMEOUT_MS))

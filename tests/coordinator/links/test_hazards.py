@@ -53,6 +53,10 @@ def pair() -> Iterator[LinkedClusters]:
         yield clusters
 
 
+def times_at_center(pair: LinkedClusters) -> list[int]:
+    return [time for (time,) in pair.center("SELECT time FROM meters WHERE meter = 'a' ORDER BY time")]
+
+
 def site_status(pair: LinkedClusters) -> dict:
     return pair.center.records("SHOW SITES")[0]
 
@@ -340,6 +344,58 @@ def test_a_delete_reaches_the_center_after_a_mistyped_ttl(
     pair.wait(30_000)
     pair.edge(set_ttl.format(100 * 365 * DAY_MS), tables=tables)
     assert_equal(pair, count, "kw", table)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_postponed_delete_reaches_only_what_the_mistake_has_hidden(
+    pair_with_grace: LinkedClusters, restarts: bool
+) -> None:
+    pair = pair_with_grace
+    ((now,),) = pair.edge("SELECT now()")
+    insert(pair.edge, [hidden := now - DAY_MS, visible := now - HOUR_MS])
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES TTL={10 * DAY_MS}")
+    pair.wait(400_000)
+    pair.edge(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR_MS}")
+    pair.edge("DELETE FROM meters WHERE meter = 'a'")
+    pair.flush()
+    assert times_at_center(pair) == [*range(10), hidden]
+    pair.center(f"INSERT INTO meters (time, site, meter, kw) VALUES ({visible + 1}, 'north', 'a', 9)")
+    if restarts:
+        pair.edge.restart()
+    pair.flush()
+    pair.edge("ALTER TABLE meters SET PROPERTIES TTL='INF'")
+    pair.flush()
+    assert times_at_center(pair) == [*range(10), visible + 1]
+
+
+def test_a_delete_before_a_columns_drop_spares_a_later_row_of_the_center(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge("DELETE FROM meters WHERE meter = 'a'")
+    pair.edge("ALTER TABLE meters DROP COLUMN state")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    pair.center("INSERT INTO meters (time, site, meter, kw) VALUES (5, 'north', 'a', 9)")
+    pair.edge.restart()
+    pair.flush()
+    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.flush()
+    assert times_at_center(pair) == [5]
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_cleared_value_reaches_the_center_after_an_interim_column(pair: LinkedClusters, is_sent: bool) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge("UPDATE meters SET kw = NULL WHERE time < 2")
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    number = pair.edge("SHOW UNDO")[-1][0]
+    pair.edge("ALTER TABLE meters ADD COLUMN kw DOUBLE")
+    pair.edge("INSERT INTO meters (time, meter, kw) VALUES (1, 'a', 7)")
+    for statement in ["ALTER LINK center RESUME", "FLUSH LINK center"] * is_sent:
+        pair.edge(statement)
+    pair.edge(f"UNDO {number}")
+    pair.edge("ALTER LINK center RESUME")
+    assert_equal(pair, 20)
+    assert (link_status(pair.edge)["state"], site_status(pair)["state"]) == ("CURRENT", "CURRENT")
 
 
 def test_a_delete_of_hidden_rows_ends_with_the_grace_period(pair_with_grace: LinkedClusters) -> None:
