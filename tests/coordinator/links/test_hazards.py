@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.coordinator.undo.interim_tables import InterimMerge
 from iotdb_cluster.data import link_buffers
 from iotdb_cluster.data.link_tracking import LinkTracker
 from iotdb_cluster.links import messages
@@ -392,7 +393,14 @@ def test_a_cleared_value_reaches_the_center_after_an_interim_column(pair: Linked
     pair.edge("INSERT INTO meters (time, meter, kw) VALUES (1, 'a', 7)")
     for statement in ["ALTER LINK center RESUME", "FLUSH LINK center"] * is_sent:
         pair.edge(statement)
-    pair.edge(f"UNDO {number}")
+    fill = InterimMerge.fill
+
+    async def fill_slowly(merge: InterimMerge) -> None:
+        await asyncio.sleep(20)
+        await fill(merge)
+
+    with patch.object(InterimMerge, "fill", fill_slowly):
+        pair.edge(f"UNDO {number}")
     pair.edge("ALTER LINK center RESUME")
     assert_equal(pair, 20)
     assert (link_status(pair.edge)["state"], site_status(pair)["state"]) == ("CURRENT", "CURRENT")
