@@ -189,7 +189,7 @@ async def undo_in_tree(installation: Installation, rng: Random) -> None:
 
 @step(
     changes=Subject.UNDO | Subject.SPACE,
-    needs=STEADY | Subject.MEMBERS | Subject.CENTER | Subject.BACKUP,
+    needs=STEADY | READERS | Subject.MEMBERS | Subject.CENTER | Subject.BACKUP,
     is_simulated=True,
 )
 async def lose_undo_for_space(installation: Installation, rng: Random) -> None:
