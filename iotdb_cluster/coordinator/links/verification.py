@@ -112,9 +112,10 @@ class Verification:
             if intersect([compared.piece.times, declared.center_ranges(table.unsent_delete_times)]):
                 unexplained = max(0, table.progress.held_rows - verified.counts["held"])
                 verified.counts["held"] += min(repaired.surplus, unexplained)
-            verified.resolved_deletes = subtract(
-                verified.resolved_deletes, declared.local_ranges(repaired.protected_times)
-            )
+            # Once an undo has ended a break, the rows that were kept count as surplus.
+            has_surplus = repaired.surplus and not compared.piece.of_attributes
+            remaining = unite([repaired.protected_times, compared.piece.times if has_surplus else ()])
+            verified.resolved_deletes = subtract(verified.resolved_deletes, declared.local_ranges(remaining))
             if repaired.kept:
                 verified.resolved_values = subtract(
                     verified.resolved_values, declared.local_ranges(compared.piece.times)

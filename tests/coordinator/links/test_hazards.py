@@ -406,6 +406,22 @@ def test_a_cleared_value_reaches_the_center_after_an_interim_column(pair: Linked
     assert (link_status(pair.edge)["state"], site_status(pair)["state"]) == ("CURRENT", "CURRENT")
 
 
+def test_a_warning_of_kept_rows_outlasts_the_end_of_their_break(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.edge("DELETE FROM meters WHERE meter = 'a'")
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    number = pair.edge("SHOW UNDO")[-1][0]
+    pair.edge("ALTER TABLE meters ADD COLUMN kw DOUBLE")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    pair.edge(f"UNDO {number}")
+    assert verify(pair)["meters"][0] == "DIFFERENT"
+    assert "keeps rows" in link_status(pair.edge)["error"]
+    pair.center("DELETE FROM meters WHERE meter = 'a'")
+    assert verify(pair)["meters"][0] == "EQUAL"
+    assert link_status(pair.edge)["error"] is None
+
+
 def test_a_delete_of_hidden_rows_ends_with_the_grace_period(pair_with_grace: LinkedClusters) -> None:
     pair = pair_with_grace
     pair.edge(f"ALTER TABLE meters SET PROPERTIES TTL={DAY_MS}")
