@@ -114,6 +114,8 @@ class TableModel:
 
     states: States = field(default_factory=dict)
     _open: dict[Change, list[Change]] = field(default_factory=dict)  # each with the changes that have overlapped it
+    # For open corrections: the rows that were written meanwhile, as they are if the correction has come first.
+    _if_first: dict[Change, States] = field(default_factory=dict)
     _watchers: dict[object, States] = field(default_factory=dict)
     _slip: Slip | None = None
 
@@ -128,8 +130,19 @@ class TableModel:
     def acknowledge(self, change: Change, *, was_resent: bool = False) -> None:
         """Record that a change has taken effect. If it was resent, an earlier attempt can still repeat it."""
         overlapping = [change, *self._open[change]] if was_resent else self._open.pop(change)
+        if_first = self._if_first.pop(change, {})
+        for correction in (other for other in self._open if isinstance(other, Correction) and other is not change):
+            self._apply_after(correction, change)
         for key in change.keys(self.states):
-            self._store(key, {change.result(key, state) for state in self.states.get(key, ABSENT)}, overlapping)
+            results = {change.result(key, state) for state in self.states.get(key, ABSENT)}
+            self._store(key, results.union(if_first.get(key, ())), overlapping)
+
+    def _apply_after(self, correction: Correction, change: Change) -> None:
+        """Repeating an insert after a correction is not the same as this order, because its nulls change nothing."""
+        if_first = self._if_first.setdefault(correction, {})
+        for key in change.keys(if_first):
+            before = if_first.get(key) or {correction.result(key, state) for state in self.states.get(key, ABSENT)}
+            if_first[key] = frozenset(change.result(key, state) for state in before)
 
     def replay(self, insert: Insert) -> None:
         """Record that the values of an open insert have filled the cells that were empty."""
@@ -193,6 +206,7 @@ class TableModel:
         check_rows("the table", rows, self.states)
         self.states = {row.key: frozenset([row]) for row in rows}
         self._open.clear()
+        self._if_first.clear()
 
 
 def check_rows(reader: str, rows: Collection[Row], states: States) -> None:

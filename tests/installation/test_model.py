@@ -43,6 +43,18 @@ def test_overlapping_changes_have_either_result_until_one_is_seen() -> None:
         model.settle([ROW])
 
 
+@pytest.mark.parametrize(("existed", "temps"), [(False, {None, 5}), (True, {5})])
+def test_a_correction_can_miss_only_a_row_that_is_added_meanwhile(existed: bool, temps: set[int | None]) -> None:
+    row = ROW._replace(temp=None)
+    insert, update = Insert({row.key: row}), Correction(lambda old: old.temp is None, lambda old: old._replace(temp=5))
+    model = after(*[Insert({row.key: row})] * existed)
+    model.begin(update)
+    model.begin(insert)
+    model.acknowledge(insert)
+    model.acknowledge(update)
+    assert model.states[row.key] == {row._replace(temp=temp) for temp in temps}
+
+
 def test_a_resent_insert_is_required_and_can_arrive_again() -> None:
     model = TableModel()
     model.begin(INSERT)
