@@ -63,12 +63,19 @@ async def delete_points(operator: Operator, rng: Random, table: Table) -> None:
     await operator.destroy(statement, effect, repeated="not exist")
 
 
+def _set_aside_if_renamed(operator: Operator, table: Table) -> None:
+    """An interim table that is dropped under another name is no obstacle to the undo of the earlier drop."""
+    if table.name != table.first_name:
+        operator.history.set_aside(table.named)
+
+
 def _keep_senders(operator: Operator, table: Table) -> None:
     operator.lost_fields[table.name] = [column.name for column in table.fields]
 
 
 async def drop_table(operator: Operator, _: Random, table: Table) -> None:
     _keep_senders(operator, table)
+    _set_aside_if_renamed(operator, table)
     statement = f"DELETE DATABASE {TREE}" if operator.is_tree else f"DROP TABLE IF EXISTS {DATABASE}.{table.name}"
     await operator.destroy(statement, effects.drop_tables([table.named]), table.named, repeated="not exist")
 
@@ -76,6 +83,7 @@ async def drop_table(operator: Operator, _: Random, table: Table) -> None:
 async def drop_database(operator: Operator, _: Random, __: Table) -> None:
     for table in operator.tables:
         _keep_senders(operator, table)
+        _set_aside_if_renamed(operator, table)
     dropped = [table.named for table in operator.tables]
     effect = effects.drop_tables(dropped, with_view=not operator.history.state.view.is_dropped)
     await operator.destroy(f"DROP DATABASE IF EXISTS {DATABASE}", effect, *dropped)

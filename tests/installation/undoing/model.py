@@ -37,6 +37,7 @@ class Table:
     rows: dict[Key, Values] = field(default_factory=dict)
     attributes: dict[str, str] = field(default_factory=dict)  # by unit
     cutoff: int = 0
+    first_name: str = ""
 
     @property
     def named(self) -> Named:
@@ -101,7 +102,7 @@ class State:
     def table(self, wanted: Named, cutoff: int = 0) -> Table:
         """Return a table, and create it if it does not exist."""
         table_id = self._identify(wanted, {table.id: table.name for table in self.tables.values()})
-        return self.tables.setdefault(table_id, Table(table_id, wanted.name, cutoff=cutoff))
+        return self.tables.setdefault(table_id, Table(table_id, wanted.name, cutoff=cutoff, first_name=wanted.name))
 
     def column(self, table: Table, wanted: Named) -> int:
         """Return the id of a column, and add it if it does not exist."""

@@ -135,11 +135,22 @@ async def _undo_with_advice(operator: Operator, entry: Entry) -> bool:
     return False
 
 
+def _would_merge_restored_tree(operator: Operator, entry: Entry) -> bool:
+    """Return whether the original of a restored and dropped database is back. No history has both under one name."""
+    if not (operator.is_tree and entry.dropped and operator.tables):
+        return False
+    state = operator.history.state
+    dropped_id = state.resolve(entry.dropped[0].id)
+    return dropped_id in state.separate and operator.tables[0].id < dropped_id
+
+
 async def undo(operator: Operator, entry: Entry) -> None:
     """Undo a statement, and count it as `unrecoverable` if it is refused although the advice was followed."""
     if entry.is_purged:
         if not await _try_undo(operator, entry):
             raise Violation("a purged statement is undone", entry.text)
+        return
+    if _would_merge_restored_tree(operator, entry):
         return
     if ended := set(entry.numbers) - set(await operator.available_numbers()):
         raise Violation("an undo has ended early", f"{sorted(ended)}: {entry.text}")

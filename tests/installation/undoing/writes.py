@@ -200,7 +200,8 @@ async def restore(operator: Operator, rng: Random) -> None:
         return
     saved = rng.choice(list(operator.backup.values()))
     table = operator.table_named(saved.name)
-    if table and not _is_mergeable(saved, table):
+    # A merge would go to the original table, if that has another name now.
+    if table and not (_is_mergeable(saved, table) and operator.history.state.tables.get(saved.id, table) is table):
         return
     if not operator.is_tree:
         await operator.send(f"CREATE DATABASE IF NOT EXISTS {DATABASE}")
