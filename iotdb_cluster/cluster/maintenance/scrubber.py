@@ -123,7 +123,8 @@ class Scrubber:
                 if not node.settings.scrub_interval_ms:
                     return
                 await self._scrub_shards(group_id, shards)
-        self.progress = replace(self.progress, completed_ms=node.world.clock.wall_ms(), last_item=None)
+        completed_ms = max(node.world.clock.wall_ms(), self.progress.began_ms)  # the clock may have stepped back
+        self.progress = replace(self.progress, completed_ms=completed_ms, last_item=None)
         logger.info("scrubbing has verified all files; %d are still damaged", len(self.progress.unrepaired))
 
     def _remaining_shards(self, group_id: int) -> Iterator[ShardId]:
