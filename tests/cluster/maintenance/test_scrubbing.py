@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB, LOG_BLOCK_BYTES
 from iotdb_cluster.runtime.world import RealFileSystem, read_file, replace_file
 from iotdb_cluster.storage.disk.record_file import RecordFile
+from tests.coordinator.views.support import DAY, advance_clocks
 from tests.simulator.disk import SimulatedDisk
 from tests.simulator.nodes import PARTITION_MS
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
@@ -159,6 +160,16 @@ def test_scrubbing_repairs_a_follower_that_silently_lacks_points() -> None:
         follower = trial.leader(group) % 3 + 1
         lose_files(trial, follower, group, shard)
         trial.poll(lambda: set(point_counts(trial, group, shard).values()) == {len(OWN)}, 10_000)
+
+
+def test_pass_that_ends_under_a_wrong_clock_is_not_overdue() -> None:
+    with filled(1, scrub_interval_ms=DAY, scrub_bytes_per_s=64 * KIB) as trial:
+        trial.poll(lambda: scrubber(trial).progress.last_item is not None, 120_000)
+        advance_clocks(trial, -100 * DAY)
+        trial.poll(lambda: scrubber(trial).progress.last_item is None, 120_000)
+        advance_clocks(trial, 100 * DAY)
+        trial.simulation.run_until(5_000)
+        assert not doctor(trial, "scrubbing is overdue")
 
 
 def test_pass_continues_after_restarts_and_is_overdue_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
