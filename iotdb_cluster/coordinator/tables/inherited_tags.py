@@ -12,6 +12,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.auth.tag_conditions import split, tags_of
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrant, TagGrants
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.turns import TurnBudget
@@ -55,6 +56,14 @@ async def _inherit(
     return tuple(bindings)
 
 
+def _check_tag_names(state: MetaState, table: Table) -> None:
+    """Raise a retryable CallerError if a tag has been renamed since. The grants already have its new name."""
+    names = {tag.id: tag.name for tag in state.tables.current(table).tags}
+    if any(names.get(tag.id) != tag.name for tag in table.tags):
+        text = f"a tag of '{table.full_name}' was renamed during the statement: try again"
+        raise CallerError(Status.STORAGE_GROUP_NOT_READY, text)
+
+
 async def tags_of_view(
     state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str], joined: Sequence[Table] = ()
 ) -> tuple[GrantedTags, ...]:
@@ -69,6 +78,7 @@ async def tags_of_view(
 
     def names_of(holder: tuple[bool, str], grant: TagGrant) -> _Names | None:
         def tested_in(table: Table) -> _Names:
+            _check_tag_names(state, table)
             own = grant
             if not grant.scope.covers(scope_of(table)):  # a view in another database has a grant of its own
                 own = _same_grant(state.auth, holder, grant, table) or grant

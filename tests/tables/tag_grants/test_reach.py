@@ -6,8 +6,10 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.meta import MetaState, portable
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import device_of_tags
@@ -122,6 +124,14 @@ def test_a_grant_by_the_old_name_of_a_tag_warns(root: SqlSession, acme: SqlSessi
     root(SWAP[0])
     assert "whose tag site was renamed" in root.warnings(f"GRANT SELECT {NORTH} TO USER acme")[0]
     assert acme.code("TABLE rooms") == DENIED
+
+
+def test_a_view_is_not_matched_with_grants_by_outdated_names(trial: Trial, root: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    source = trial.state().tables.get("plant", "rooms")
+    root(SWAP[0])
+    with pytest.raises(CallerError, match="renamed during the statement: try again"):
+        trial.run(tags_of_view(trial.state(), ObjectName("plant", "hourly"), source, {"site": "site"}))
 
 
 def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: SqlSession) -> None:
