@@ -85,11 +85,15 @@ class PostponedCells:
 
     def add(self, changes: TableChanges) -> None:
         """Keep what cannot be sent of some deletes and overwrites."""
-        if not ((changes.selections or changes.deleted) and self._node.meta.state.features.exact_undo):
+        if changes.selections or changes.deleted:
+            self._add(changes, self._absent())
+
+    def _add(self, changes: TableChanges, absent: _Absent) -> None:
+        if not (absent.series or absent.times):
             return
-        if not ((absent := self._absent()).series or absent.times):
-            return
-        for part in (part for selection in changes.selections for part in absent.parts(selection)):
+        can_narrow = self._node.meta.state.features.exact_undo
+        selections = (selection for selection in changes.selections if can_narrow or not selection.patterns)
+        for part in (part for selection in selections for part in absent.parts(selection)):
             known = self._parts.get(key := (part.origin or part.id, part.series), part)
             low, high = min(known.low, part.low), max(known.high, part.high)
             self._parts[key] = (
@@ -109,9 +113,10 @@ class PostponedCells:
     def follow(self, unsent: TableChanges) -> bool:
         """Adapt to a change of the meta state. Return whether the outstanding changes must be claimed and sent."""
         if (earlier := self.outstanding) and not self._is_merging():
-            is_due = not (self._dropped <= self._absent().series and self._table.cutoffs().covers(self._cutoffs))
+            absent = self._absent()
+            is_due = not (self._dropped <= absent.series and self._table.cutoffs().covers(self._cutoffs))
             self._clear()
-            self.add(unsent | earlier)
+            self._add(unsent | earlier, absent)
             return is_due
         self.add(unsent)
         return False

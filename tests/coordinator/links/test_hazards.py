@@ -17,6 +17,7 @@ from iotdb_cluster.data import link_buffers
 from iotdb_cluster.data.link_tracking import LinkTracker
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.levels import FEATURE_LEVELS
 from iotdb_cluster.operations.link_health import check_links
 from tests.support import simulated_wan as wan
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
@@ -264,6 +265,26 @@ def test_a_cleared_value_reaches_the_center_after_the_undo_of_its_columns_drop(
     pair.wait(30_000)
     pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
     assert_equal(pair, 20, "kw, owner")
+
+
+def test_a_cleared_value_reaches_the_center_after_an_undo_during_a_rolling_upgrade() -> None:
+    previous_level = patch("iotdb_cluster.cluster.membership.registration.LEVEL", FEATURE_LEVELS["exact_undo"] - 1)
+    with previous_level, LinkedClusters(edge_settings=NO_GRACE) as pair:
+        create_meters(pair.edge)
+        insert(pair.edge, range(10))
+        pair.link()
+        pair.flush()
+        pair.edge("ALTER LINK center PAUSE")
+        pair.edge("UPDATE meters SET kw = NULL WHERE time < 2")
+        pair.edge("DELETE FROM meters WHERE time = 9")
+        pair.edge("ALTER TABLE meters DROP COLUMN kw")
+        pair.edge("ALTER LINK center RESUME")
+        pair.flush()
+        pair.wait(30_000)
+        kept = [selection for tracker in trackers_of(pair) for selection in tracker.claimed.selections]
+        assert not any(selection.origin for selection in kept), "older nodes cannot store narrowed patterns"
+        pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+        assert_equal(pair, 18)
 
 
 @pytest.mark.parametrize("condition", ["time = 1", "time = 1 AND kw IS NOT NULL"])
