@@ -94,7 +94,10 @@ class LinkProgress:
         """Return the status of a link and its present `tables`, and of those that were dropped."""
         names = {**{table.id: table.name for table in tables}, **{record.id: record.name for record in link.tables}}
         existing = {table.id for table in tables}
-        statuses = [self._table_status(link, key, name, key in existing) for key, name in sorted(names.items())]
+        # A dropped table stays recorded for its undo, even if the link now sends another table under its name.
+        latest = {names[key]: key for key in sorted(names, key=lambda key: (key in existing, key))}
+        shown = existing | set(latest.values()) | (names.keys() & dict(link.gaps))
+        statuses = [self._table_status(link, key, names[key], key in existing) for key in sorted(shown)]
         states = {status.state for status in statuses}
         state = self._connection_state(link) or next((item for item in _WORST_FIRST if item in states), None)
         error = link.pause or self.error

@@ -216,6 +216,22 @@ def test_drops_are_not_sent_and_a_new_table_or_column_is_a_break(pair: LinkedClu
     assert center_rows(pair) == [*expected, *edge_rows(pair)]
 
 
+def test_a_dropped_table_is_not_listed_beside_another_of_its_name(pair: LinkedClusters) -> None:
+    def listed() -> list[tuple[str, str]]:
+        pair.flush()
+        return [(row["table_name"], row["state"]) for row in pair.edge.records("SHOW LINKS")]
+
+    pair.edge("DROP TABLE meters")
+    number = pair.edge("SHOW UNDO")[-1][0]
+    create_meters(pair.edge)
+    insert(pair.edge, [10])
+    assert listed() == [("meters", "CURRENT")]
+    pair.edge(f"UNDO {number}")
+    assert listed() == [("meters", "CURRENT")]
+    pair.edge("DROP TABLE meters")
+    assert listed() == [("meters", "DROPPED")]
+
+
 def test_rows_that_were_sent_without_a_dropped_column_get_it_after_an_undo(pair: LinkedClusters) -> None:
     pair.edge("ALTER LINK center PAUSE")
     insert(pair.edge, [10, 11])
