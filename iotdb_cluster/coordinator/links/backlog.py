@@ -65,7 +65,7 @@ class TableBacklog:
         self._history = SliceQueue()  # times whose comparison only adds what the center lacks
         self._removal = Removal(node, connection, comparer, declared, self.progress, self._source_removals)
         self._overwrites = Overwrites(node, comparer, declared)
-        self._postponed = PostponedCells(node, declared)
+        self.postponed = PostponedCells(node, declared)
         # An earlier connection may have released attributes before the center had their devices.
         self._attributes = _UNKNOWN_ATTRIBUTES
         self._compared_attributes = TableChanges()  # taken from `_attributes`, and claimed until the comparison ends
@@ -112,14 +112,14 @@ class TableBacklog:
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
             self.retry_ms = 0.0
-        self._postponed.add(changes)
+        self.postponed.add(changes)
 
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
         to_local = self.declared.local_ranges
         ranges = self._history.outstanding(), self._changed.outstanding()
         history, changed = (coarsen(to_local(item), RANGES_MAX) for item in ranges)
-        return TableChanges(history, changed) | self._unsent_cells() | self._postponed.outstanding
+        return TableChanges(history, changed) | self._unsent_cells() | self.postponed.outstanding
 
     def _unsent_cells(self) -> TableChanges:
         """Return the work apart from the queued time ranges."""
@@ -128,7 +128,7 @@ class TableBacklog:
 
     def follow_postponed(self) -> bool:
         """Adapt the postponed selections to the meta state. Return whether a new claim must add them again."""
-        return self._postponed.follow(self._unsent_cells())
+        return self.postponed.follow(self._unsent_cells())
 
     @property
     def _has_rows_to_compare(self) -> bool:
@@ -201,7 +201,7 @@ class TableBacklog:
         with self.recording_failures():
             compared = await step()
             if deletes != self._removal.outstanding:  # a TTL may have been shortened during their last step
-                self._postponed.add(deletes)
+                self.postponed.add(deletes)
             self._record_success(compared)
         return compared
 

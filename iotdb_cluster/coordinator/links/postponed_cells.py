@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.data.link_selections import CellSelection, part_of
 from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
@@ -82,6 +82,11 @@ class PostponedCells:
         cutoffs = self._table.cutoffs()
         times = earlier.cutoffs(trusted_ms, node.settings.timestamp_precision).until(cutoffs)
         return _Absent(series, times, cutoffs)
+
+    def hidden_times(self) -> Intervals:
+        """Return the times at which this edge may lack rows or values that can return."""
+        absent = self._absent()
+        return ALL_TIME if absent.series else absent.times
 
     def add(self, changes: TableChanges) -> None:
         """Keep what cannot be sent of some deletes and overwrites."""

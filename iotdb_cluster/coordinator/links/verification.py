@@ -37,6 +37,11 @@ class _VerifiedTable:
     is_compared: bool = False
     result: TableVerification | None = None
 
+    def keep_warnings(self, deletes: Intervals, values: Intervals) -> None:
+        """Leave the warnings about kept rows and values in place at these times."""
+        self.resolved_deletes = subtract(self.resolved_deletes, deletes)
+        self.resolved_values = subtract(self.resolved_values, values)
+
 
 class Verification:
     """One verification of all tables. `pending` returns the times of a table that have changed since the last claim.
@@ -94,6 +99,7 @@ class Verification:
         declared = table.declared
         if verified.queue is None:
             verified.queue = await self._start(declared, verified)
+        hidden = table.postponed.hidden_times()
 
         async def changing(times: Intervals) -> Intervals:
             unsettled = await self._pending(declared.table.id)
@@ -115,11 +121,10 @@ class Verification:
             # Once an undo has ended a break, the rows that were kept count as surplus.
             has_surplus = repaired.surplus and not compared.piece.of_attributes
             remaining = unite([repaired.protected_times, compared.piece.times if has_surplus else ()])
-            verified.resolved_deletes = subtract(verified.resolved_deletes, declared.local_ranges(remaining))
-            if repaired.kept:
-                verified.resolved_values = subtract(
-                    verified.resolved_values, declared.local_ranges(compared.piece.times)
-                )
+            different = compared.piece.times if repaired.kept else ()
+            verified.keep_warnings(declared.local_ranges(remaining), declared.local_ranges(different))
+        hidden = unite([hidden, table.postponed.hidden_times()])
+        verified.keep_warnings(hidden, hidden)  # what is hidden has not been compared
         if not verified.queue:
             resolved = verified.resolved_deletes, verified.resolved_values
             await declared.forget_kept(*(subtract(times, verified.changing) for times in resolved))

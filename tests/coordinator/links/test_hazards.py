@@ -59,6 +59,10 @@ def times_at_center(pair: LinkedClusters) -> list[int]:
     return [time for (time,) in pair.center("SELECT time FROM meters WHERE meter = 'a' ORDER BY time")]
 
 
+def last_undo(pair: LinkedClusters) -> int:
+    return pair.edge("SHOW UNDO")[-1][0]
+
+
 def site_status(pair: LinkedClusters) -> dict:
     return pair.center.records("SHOW SITES")[0]
 
@@ -222,7 +226,7 @@ def test_a_dropped_table_is_not_listed_beside_another_of_its_name(pair: LinkedCl
         return [(row["table_name"], row["state"]) for row in pair.edge.records("SHOW LINKS")]
 
     pair.edge("DROP TABLE meters")
-    number = pair.edge("SHOW UNDO")[-1][0]
+    number = last_undo(pair)
     create_meters(pair.edge)
     insert(pair.edge, [10])
     assert listed() == [("meters", "CURRENT")]
@@ -256,7 +260,7 @@ def test_a_delete_before_a_drop_reaches_the_center_after_its_undo(
             pair.flush()
     pair.edge(f"DROP {dropped}")
     pair.wait(wait_ms)
-    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.edge(f"UNDO {last_undo(pair)}")
     with pytest.raises(CallerError, match="holds the deletion of 30 rows"):
         pair.flush()
     pair.center("ALTER SITE north ACCEPT DELETES")
@@ -279,7 +283,7 @@ def test_a_cleared_value_reaches_the_center_after_the_undo_of_its_columns_drop(
     if restarts:
         pair.edge.restart()
     pair.wait(30_000)
-    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.edge(f"UNDO {last_undo(pair)}")
     assert_equal(pair, 20, "kw, owner")
 
 
@@ -299,7 +303,7 @@ def test_a_cleared_value_reaches_the_center_after_an_undo_during_a_rolling_upgra
         pair.wait(30_000)
         kept = [selection for tracker in trackers_of(pair) for selection in tracker.claimed.selections]
         assert not any(selection.origin for selection in kept), "older nodes cannot store narrowed patterns"
-        pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+        pair.edge(f"UNDO {last_undo(pair)}")
         assert_equal(pair, 18)
 
 
@@ -314,7 +318,7 @@ def test_a_row_that_was_written_again_loses_its_old_value_after_the_undo_of_its_
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
     pair.wait(30_000)
-    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.edge(f"UNDO {last_undo(pair)}")
     assert_equal(pair, 19)
 
 
@@ -346,7 +350,7 @@ def test_the_selections_of_a_dropped_column_end_with_its_undo_record(pair: Linke
     pair.flush()
     assert any(tracker.claimed.selections for tracker in trackers_of(pair))
     assert link_status(pair.edge)["state"] == "CURRENT"
-    pair.edge(f"PURGE UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.edge(f"PURGE UNDO {last_undo(pair)}")
     pair.wait(lambda: not any(tracker.claimed for tracker in trackers_of(pair)))
 
 
@@ -415,7 +419,7 @@ def test_a_delete_before_a_columns_drop_spares_a_later_row_of_the_center(pair: L
     pair.center("INSERT INTO meters (time, site, meter, kw) VALUES (5, 'north', 'a', 9)")
     pair.edge.restart()
     pair.flush()
-    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[-1][0]}")
+    pair.edge(f"UNDO {last_undo(pair)}")
     pair.flush()
     assert times_at_center(pair) == [5]
 
@@ -425,7 +429,7 @@ def test_a_cleared_value_reaches_the_center_after_an_interim_column(pair: Linked
     pair.edge("ALTER LINK center PAUSE")
     pair.edge("UPDATE meters SET kw = NULL WHERE time < 2")
     pair.edge("ALTER TABLE meters DROP COLUMN kw")
-    number = pair.edge("SHOW UNDO")[-1][0]
+    number = last_undo(pair)
     pair.edge("ALTER TABLE meters ADD COLUMN kw DOUBLE")
     pair.edge("INSERT INTO meters (time, meter, kw) VALUES (1, 'a', 7)")
     for statement in ["ALTER LINK center RESUME", "FLUSH LINK center"] * is_sent:
@@ -447,7 +451,7 @@ def test_a_warning_of_kept_rows_outlasts_the_end_of_their_break(pair: LinkedClus
     pair.edge("ALTER LINK center PAUSE")
     pair.edge("DELETE FROM meters WHERE meter = 'a'")
     pair.edge("ALTER TABLE meters DROP COLUMN kw")
-    number = pair.edge("SHOW UNDO")[-1][0]
+    number = last_undo(pair)
     pair.edge("ALTER TABLE meters ADD COLUMN kw DOUBLE")
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
@@ -457,6 +461,32 @@ def test_a_warning_of_kept_rows_outlasts_the_end_of_their_break(pair: LinkedClus
     pair.center("DELETE FROM meters WHERE meter = 'a'")
     assert verify(pair)["meters"][0] == "EQUAL"
     assert link_status(pair.edge)["error"] is None
+
+
+@pytest.mark.parametrize(
+    ("change", "mistake"),
+    [
+        ("DELETE FROM meters", "SET PROPERTIES TTL=100"),
+        ("UPDATE meters SET kw = NULL", "SET PROPERTIES TTL=100"),
+        ("UPDATE meters SET kw = NULL", "DROP COLUMN kw"),
+    ],
+)
+def test_a_warning_of_kept_rows_outlasts_a_verification_during_a_mistake(
+    pair_with_grace: LinkedClusters, change: str, mistake: str
+) -> None:
+    pair = pair_with_grace
+    pair.edge("DROP LINK center")
+    pair.accept_new_edge()
+    pair.link()
+    pair.flush()
+    pair.edge(f"{change} WHERE time = 3")
+    verify(pair)
+    pair.edge(f"ALTER TABLE meters {mistake}")
+    verify(pair)
+    pair.edge("ALTER TABLE meters SET PROPERTIES TTL='INF'" if "TTL" in mistake else f"UNDO {last_undo(pair)}")
+    pair.flush()
+    (status,) = (row for row in pair.edge.records("SHOW LINKS") if row["table_name"] == "meters")
+    assert "keeps" in status["error"]
 
 
 def test_a_delete_of_hidden_rows_ends_with_the_grace_period(pair_with_grace: LinkedClusters) -> None:
