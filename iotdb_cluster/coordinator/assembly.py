@@ -68,6 +68,7 @@ from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.coordinator.undo.purging import UndoPurger
 from iotdb_cluster.coordinator.undo.runner import UndoRunner
 from iotdb_cluster.coordinator.undo.statements import UndoStatements
+from iotdb_cluster.coordinator.views.confusable_tags import ConfusableTags
 from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
 from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
@@ -233,6 +234,7 @@ class Coordinator:
             saved_queries.review_readers,
             statements.update,
             devices.count_rows,
+            ConfusableTags(node, queries).check,
         )
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions, histories)
         self.link_jobs, self.sites = LinkJobs(linking), SiteReceiver(linking)

@@ -68,6 +68,7 @@ class DefinitionStatements:
     `rounding_warning` returns any warning about the values that such a widening would round.
     `review_readers` updates the saved queries over a table after its change, and returns any warning.
     `count_rows` counts the rows of a table that is about to be dropped, unless that takes long.
+    `check_view_tags` refuses a grant whose tag names mean other tags in a materialized view.
     """
 
     _services: ReadServices
@@ -79,6 +80,7 @@ class DefinitionStatements:
     _review_readers: Callable[[Table], Awaitable[WarningText | None]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
     _count_rows: Callable[[StatementCall, Table], Awaitable[int | None]]
+    _check_view_tags: Callable[[TableAccess, st.Grant], Awaitable[None]]
 
     def __post_init__(self) -> None:
         self._node = self._services.node
@@ -180,6 +182,7 @@ class DefinitionStatements:
             check_condition(meta.state, grant)
         if grant.grant and not grant.is_forced:
             await check_grant(meta.state, grant)
+            await self._check_view_tags(TableAccess(self._node, session), grant)
         if grant.global_names and grant.option and not grant.grant:
             raise semantic_error("to remove the grant option of a global privilege, revoke it and grant it again")
         names = grant.global_names

@@ -39,7 +39,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
-from iotdb_cluster.tables.catalog import Derivation, Table
+from iotdb_cluster.tables.catalog import Category, Derivation, Table
 from iotdb_cluster.tables.errors import semantic_error
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ class RollupStatements:
         derivation = self._with_dependencies(derivation, plan, statement.table.database)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
-            self._check_replacement(old, derivation)
+            self._check_replacement(old, plan, derivation)
         if is_effective:
             self._check_ttls(access, statement, old, plan, derivation)
             warnings += present(self._short_ttl_warning(plan))
@@ -260,10 +260,18 @@ class RollupStatements:
             f"REFRESH MATERIALIZED VIEW {view.sql_name} WHERE {sql_name(view.time.name)} >= START."
         )
 
-    def _check_replacement(self, old: Table, derivation: Derivation) -> None:
+    def _check_replacement(self, old: Table, plan: RollupPlan, derivation: Derivation) -> None:
         """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
         if old.derivation is None:
             return
+        names = [column.name for column in plan.columns if column.category is Category.TAG]
+        for tag, name in zip(old.tags, names, strict=False):
+            if tag.name != name and (renamed := plan.source.labels_by_earlier_name.get(tag.name)):
+                raise semantic_error(
+                    f"the new query of '{old.full_name}' must have the same columns as the old one, which kept the "
+                    f"name '{tag.name}' of a renamed tag: select {renamed.name} AS {tag.name}, or first rename the "
+                    "view's tag"
+                )
         if old.derivation.windows != derivation.windows and old.derivation.zone != derivation.zone:
             raise semantic_error(
                 f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "

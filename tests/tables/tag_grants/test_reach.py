@@ -147,6 +147,53 @@ def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: S
     assert (values(acme, "hourly"), acme.code("TABLE by_unit")) == ([1, 2], DENIED)
 
 
+@pytest.mark.parametrize("is_stopped", [False, True])
+@pytest.mark.parametrize("scope", ["DATABASE plant", "ANY"])
+def test_a_grant_by_a_name_that_a_view_has_kept_for_another_tag_is_refused(
+    root: SqlSession, acme: SqlSession, scope: str, is_stopped: bool
+) -> None:
+    grant = f"GRANT SELECT ON {scope} WHERE site = 'north' TO USER acme"
+    create_hourly(root, "hourly", "site", "unit")
+    for statement in *SWAP[:2], *["ALTER TABLE rooms DROP COLUMN v"] * is_stopped:
+        root(statement)
+    assert "'site' is another tag in the materialized view 'plant.hourly'" in refusal(root, grant)
+    assert acme.code("TABLE hourly") == DENIED
+    if is_stopped:
+        root(f"UNDO {root('SHOW UNDO')[-1][0]}")
+    for statement in SWAP[:2]:
+        root(statement.replace("TABLE rooms", "MATERIALIZED VIEW hourly"))
+    root(grant)
+    assert values(acme, "hourly") == values(acme, "rooms") != []
+
+
+def test_a_grant_by_the_alias_of_another_tag_must_name_the_view_or_be_forced(
+    root: SqlSession, acme: SqlSession
+) -> None:
+    create_hourly(root, "aliased", "unit AS site")
+    assert "'site' is another tag" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
+    root("GRANT SELECT ON aliased WHERE site = 'north' TO USER acme")
+    root(f"GRANT SELECT {NORTH} TO USER acme FORCE")
+    assert values(acme, "rooms") == [1, 2]
+
+
+def test_a_grant_by_a_name_that_an_alert_has_kept_for_another_tag_is_refused(root: SqlSession) -> None:
+    root("CREATE ALERT warm ON rooms WHEN v > 0")
+    for statement in SWAP[:2]:
+        root(statement)
+    assert "another tag in the alert 'plant.warm'" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
+
+
+def test_a_replacement_after_a_rename_is_told_the_name_of_the_views_tag(root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    create_hourly(root, "hourly", "site")
+    root(SWAP[0])
+    query = "SELECT date_bin(1h, time) AS time, {}, min(v) AS v FROM rooms GROUP BY 1, 2"
+    replacement = f"CREATE OR REPLACE MATERIALIZED VIEW hourly AS {query}"
+    assert "select place AS site" in refusal(root, replacement.format("place"))
+    root(replacement.format("place AS site"))
+    assert values(acme, "hourly") == [1]
+
+
 def test_a_joined_view_can_be_defined_again_after_a_tag_was_renamed(root: SqlSession, acme: SqlSession) -> None:
     query = (
         "SELECT date_bin(1h, time) AS time, r.{}, max(v * factor) AS v FROM rooms r JOIN units u ON r.unit = u.unit "
