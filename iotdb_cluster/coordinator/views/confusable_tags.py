@@ -27,7 +27,7 @@ type _Originals = Mapping[int, int]  # by the id of a view's tag, the id of the 
 
 
 def _originals_by_name(view: Table, derivation: Derivation) -> _Originals:
-    """Match the tags of a stopped view with the columns that had their names when it was defined."""
+    """Match computed tags, and those of a stopped view, with the columns that had their names at its definition."""
     ids = dict(derivation.source_columns)
     return {tag.id: ids[tag.name] for tag in view.tags if tag.name in ids}
 
@@ -66,16 +66,20 @@ class ConfusableTags:
                 raise semantic_error(
                     f"nothing was granted, because '{name}' is another tag in {view_label(access, view)} than in its "
                     "source, and would select other customers' rows there: give its tags the names that they have in "
-                    "the source. To grant by both tags, end the statement with FORCE"
+                    f"the source, with ALTER {view.noun.upper()} ... RENAME COLUMN. To allow those rows, end the "
+                    "statement with FORCE"
                 )
 
     async def _confusable_name(self, view: Table, names: Sequence[str]) -> str | None:
-        source = self._node.meta.state.tables.source_of(view)
-        if source is None or len(source.tags) < 2:
-            return None
-        namesakes = [tag for tag in source.tags if tag.name in names]
-        originals = await self._originals(view, source) if namesakes else {}
-        return next((tag.name for tag in namesakes if originals.get(view.by_name[tag.name].id, tag.id) != tag.id), None)
+        """Follow some tags of a view through all its sources, and return any name that another tag has in one."""
+        ids = {name: view.by_name[name].id for name in names}
+        while ids and (source := self._node.meta.state.tables.source_of(view)) is not None:
+            originals = await self._originals(view, source)
+            ids = {name: originals[own] for name, own in ids.items() if own in originals}
+            if other := next((tag for tag in source.tags if ids.get(tag.name, tag.id) != tag.id), None):
+                return other.name
+            view = source
+        return None
 
     async def _originals(self, view: Table, source: Table) -> _Originals:
         node, derivation = self._node, view.derivation
@@ -88,4 +92,4 @@ class ConfusableTags:
             plan = partial(_planned_originals, view, derivation, sources, node.settings.timestamp_precision)
             if (originals := await node.world.workers.run(plan, pool=Pool.LONG)) is not None:
                 self._planned[key] = originals
-        return _originals_by_name(view, derivation) if originals is None else originals
+        return {**_originals_by_name(view, derivation), **(originals or {})}

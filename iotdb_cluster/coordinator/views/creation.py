@@ -265,13 +265,14 @@ class RollupStatements:
         if old.derivation is None:
             return
         names = [column.name for column in plan.columns if column.category is Category.TAG]
-        for tag, name in zip(old.tags, names, strict=False):
-            if tag.name != name and (renamed := plan.source.labels_by_earlier_name.get(tag.name)):
-                raise semantic_error(
-                    f"the new query of '{old.full_name}' must have the same columns as the old one, which kept the "
-                    f"name '{tag.name}' of a renamed tag: select {renamed.name} AS {tag.name}, or first rename the "
-                    "view's tag"
-                )
+        renamed = plan.source.labels_by_earlier_name
+        kept = [tag.name for tag, name in zip(old.tags, names, strict=False) if tag.name in renamed.keys() - {name}]
+        if kept:
+            columns = ", ".join(f"{sql_name(renamed[name].name)} AS {sql_name(name)}" for name in kept)
+            raise semantic_error(
+                f"the new query of '{old.full_name}' must have the same columns as the old one, which has kept the "
+                f"names of renamed tags: select {columns}, or first rename the view's tags"
+            )
         if old.derivation.windows != derivation.windows and old.derivation.zone != derivation.zone:
             raise semantic_error(
                 f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "

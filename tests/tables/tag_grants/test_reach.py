@@ -154,16 +154,30 @@ def test_a_grant_by_a_name_that_a_view_has_kept_for_another_tag_is_refused(
 ) -> None:
     grant = f"GRANT SELECT ON {scope} WHERE site = 'north' TO USER acme"
     create_hourly(root, "hourly", "site", "unit")
-    for statement in *SWAP[:2], *["ALTER TABLE rooms DROP COLUMN v"] * is_stopped:
+    for statement in *SWAP, *["ALTER TABLE rooms DROP COLUMN v"] * is_stopped:
         root(statement)
     assert "'site' is another tag in the materialized view 'plant.hourly'" in refusal(root, grant)
     assert acme.code("TABLE hourly") == DENIED
     if is_stopped:
         root(f"UNDO {root('SHOW UNDO')[-1][0]}")
-    for statement in SWAP[:2]:
+    for statement in SWAP:
         root(statement.replace("TABLE rooms", "MATERIALIZED VIEW hourly"))
     root(grant)
     assert values(acme, "hourly") == values(acme, "rooms") != []
+
+
+@pytest.mark.parametrize("tag", ["site", "lower(site) AS site"])
+def test_a_grant_is_checked_against_all_tables_below_a_view(root: SqlSession, tag: str) -> None:
+    create_hourly(root, "hourly", tag)
+    root("CREATE DATABASE reports")
+    query = "SELECT date_bin(1d, time) AS time, site, max(v) AS v FROM plant.hourly GROUP BY 1, 2"
+    root(f"CREATE MATERIALIZED VIEW reports.daily AS {query}")
+    grant = "GRANT SELECT ON DATABASE reports WHERE site = '{}' TO USER acme"
+    root(grant.format("east"))
+    for statement in SWAP:
+        root(statement)
+    assert "another tag in the materialized view 'reports.daily'" in refusal(root, grant.format("north"))
+    root("DROP DATABASE reports")
 
 
 def test_a_grant_by_the_alias_of_another_tag_must_name_the_view_or_be_forced(
@@ -178,9 +192,12 @@ def test_a_grant_by_the_alias_of_another_tag_must_name_the_view_or_be_forced(
 
 def test_a_grant_by_a_name_that_an_alert_has_kept_for_another_tag_is_refused(root: SqlSession) -> None:
     root("CREATE ALERT warm ON rooms WHEN v > 0")
-    for statement in SWAP[:2]:
+    for statement in SWAP:
         root(statement)
-    assert "another tag in the alert 'plant.warm'" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
+    assert "ALTER ALERT ... RENAME COLUMN" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
+    for statement in SWAP:
+        root(statement.replace("TABLE rooms", "ALERT warm"))
+    root(f"GRANT SELECT {NORTH} TO USER acme")
 
 
 def test_a_replacement_after_a_rename_is_told_the_name_of_the_views_tag(root: SqlSession, acme: SqlSession) -> None:
