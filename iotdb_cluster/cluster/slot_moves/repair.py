@@ -89,8 +89,7 @@ class ShardRepair:
                 await self._node.world.workers.run(data.store.persist_corruption)
                 if self._node.driver.groups.get(group_id) is not group:
                     continue
-                if group.leads:
-                    await self._transfer_leadership(group)
+                await self._transfer_leadership(group)
                 if group_id not in self._due_ms:
                     await self._repair_group(group, machine)
 
@@ -98,13 +97,11 @@ class ShardRepair:
 
     async def _transfer_leadership(self, group: RaftGroup) -> None:
         """Transfer leadership to a reachable member without corrupt shards; writes continue until then."""
-        if group.raw.transferee:
+        if not group.leads or group.raw.transferee:
             return
-        progress = group.raw.status().progress
+        progress, lagging = group.raw.status().progress, _needing_snapshot(group)
         for member, node in sorted(group.nodes.items()):
-            if node == self._node.id or member not in progress or not progress[member].active:
-                continue
-            if progress[member].match + 1 < group.log.first_index():  # it needs a snapshot, which this node cannot send
+            if node == self._node.id or member not in progress or not progress[member].active or node in lagging:
                 continue
             try:
                 corrupt = await self._node.send(
@@ -133,9 +130,13 @@ class ShardRepair:
         deadline = node.patient_deadline(REQUEST_TIMEOUT_MS)
         responses = await node.calls.collect_responses(others, CORRUPT_SHARDS, GroupRequest(group.id), deadline)
         corrupt_by_node = {other: set(shards) for other, shards in responses.items()}
-        turn = TurnBudget(SHARDS_PER_TURN)
+        turn, clock = TurnBudget(SHARDS_PER_TURN), node.world.clock
+        transfer_ms = clock.monotonic_ms() + RETRY_MS
         for shard, reason in sorted(data.corrupt_shards().items()):
             await turn.spend()
+            if not group.closed and clock.monotonic_ms() >= transfer_ms:  # many shards can take a long time
+                await self._transfer_leadership(group)
+                transfer_ms = clock.monotonic_ms() + RETRY_MS
             if group.closed or machine.data is not data:
                 return
             name = (
@@ -172,7 +173,7 @@ class ShardRepair:
         if data.store.corrupt and machine.data is data:
             await self._checkpointer.spill_if_due(data)
             # Replicas that try to salvage a shard at the same time refuse each other.
-            self._due_ms[group.id] = node.world.clock.monotonic_ms() + RETRY_MS * node.world.random.uniform(0.5, 1)
+            self._due_ms[group.id] = clock.monotonic_ms() + RETRY_MS * node.world.random.uniform(0.5, 1)
 
     async def _try_salvage(
         self, group: RaftGroup, data: DataGroup, shard: ShardId, corrupt_by_node: Mapping[int, set[tuple[int, int]]]
@@ -201,9 +202,12 @@ class ShardRepair:
             return None
         if not is_awaited:
             logger.warning("group %d: shard %s is corrupt, fetching a copy: %s", group.id, shard, reason)
-        candidates = set(others)
+        lagging = _needing_snapshot(group)
+        candidates = set(others) - lagging
         failure = None
-        for node in sorted(others, key=lambda node: (not self._is_healthy(node), node != group.leader_node)):
+        for node in sorted(
+            others, key=lambda node: (node in lagging, not self._is_healthy(node), node != group.leader_node)
+        ):
             machine = self._node.machines.get(group.id)
             if shard not in data.store.corrupt or machine is None or machine.data is not data:  # dropped or replaced
                 return None
@@ -212,7 +216,7 @@ class ShardRepair:
                 await self._fetch(node, group.id, data, shard, index, directory, candidates)
             except (CallerError, OSError, SystemFault) as error:
                 if self._is_healthy(node):  # it may have no intact copy, so a sick node must get its turn
-                    candidates.remove(node)
+                    candidates.discard(node)
                 logger.warning("group %d: cannot fetch shard %s from node %d: %s", group.id, shard, node, error)
                 await self._node.world.workers.run(self._remove, directory)
                 failure = error
@@ -289,6 +293,12 @@ class ShardRepair:
                 Status.PARTITION_NOT_READY, f"shard {shard} is corrupt on this node too: {error}"
             ) from None
         return self._copies.share_shards([(shard, pinned)])
+
+
+def _needing_snapshot(group: RaftGroup) -> set[int]:
+    """Return the nodes that cannot catch up while this replica leads and is corrupt. A follower knows of none."""
+    progress, first = group.raw.status().progress, group.log.first_index()
+    return {node for member, node in group.nodes.items() if member in progress and progress[member].match + 1 < first}
 
 
 def _needs_repair(group: RaftGroup, machine: DataMachine, shard: ShardId) -> bool:

@@ -7,8 +7,12 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.cluster.multiraft import RaftDriver
+from iotdb_cluster.cluster.replicas import ReplicaComparison
 from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher
+from iotdb_cluster.cluster.slot_moves.repair import CATCH_UP_MS
 from iotdb_cluster.common.errors import CallerError
+from tests.cluster.replicas.test_snapshots import SnapshotTrial
 from tests.support.simulated_cluster import Trial
 
 pytestmark = pytest.mark.slow
@@ -276,4 +280,48 @@ def test_repair_waits_for_a_slow_replica_that_has_the_only_intact_copy() -> None
         assert trial.corrupt_shards(1)
         trial.until(lambda: not trial.corrupt_shards(1) and not trial.corrupt_shards(2))
         syncs.delay_ms = None
+        trial.verify()
+
+
+def test_a_corrupt_leader_does_not_ask_a_replica_that_needs_its_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse_snapshot(*_: Any, **_options: Any) -> None:
+        raise OSError("planted")
+
+    with SnapshotTrial(1) as trial:
+        trial.fall_behind(1)
+        group = next(group for group, machine in trial.machines(2).items() if machine.data.store.shards())
+        leader = trial.leader(group)
+        store = trial.machines(leader)[group].data.store
+        monkeypatch.setattr(RaftDriver, "transfer_leader", lambda *_: None)
+        with monkeypatch.context() as held:
+            held.setattr(ReplicaComparison, "confirm_group", refuse_snapshot)
+            trial.restart(1)
+            trial.simulation.run_until(5_000)
+        assert trial.leader(group) == leader
+        for shard in store.shards():
+            trial.mark_corrupt(leader, group, shard)
+        trial.until(lambda: not store.corrupt, CATCH_UP_MS)
+        trial.verify()
+
+
+def test_a_corrupt_leader_repeats_a_failed_transfer_during_a_long_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    with CorruptionTrial(9) as trial:
+        trial.write(1, range(0, 6_000, 90))
+        trial.execute("FLUSH")
+        group, machine = max(trial.machines(1).items(), key=lambda item: len(item[1].data.store.shards()))
+        leader = trial.leader(group)
+        fetch, transfer = FileFetcher.fetch, RaftDriver.transfer_leader
+
+        async def fetch_slowly(self: FileFetcher, *which: Any) -> None:
+            monkeypatch.setattr(RaftDriver, "transfer_leader", transfer)
+            await asyncio.sleep(3)
+            await fetch(self, *which)
+
+        monkeypatch.setattr(RaftDriver, "transfer_leader", lambda *_: None)
+        monkeypatch.setattr(FileFetcher, "fetch", fetch_slowly)
+        for shard in machine.data.store.shards():
+            trial.mark_corrupt(leader, group, shard)
+        trial.until(lambda: trial.leader(group) != leader or not trial.corrupt_shards(leader))
+        assert trial.corrupt_shards(leader) > 1
+        trial.until(lambda: not trial.corrupt_shards(leader))
         trial.verify()
